@@ -46,7 +46,7 @@ pub(crate) fn hash(command: &str, files: Option<&Path>) -> Result<VersionHashes,
 
 /// Compares with what a gateway's status says. That is unproven, so it only prevents accidents.
 pub(crate) fn with_gateway(own: VersionHashes, rules: Option<ProgramRules>) -> Comparison {
-    let parse = |text: Option<String>| quorate_host::program::states::parse_digest(&text?);
+    let parse = |text: Option<String>| quorate_host::program::parse_digest(&text?);
     let named = rules.and_then(|rules| parse(rules.first_version).zip(parse(rules.first_files)));
     let Some((version, files)) = named else {
         return Comparison::Unclear(format!(

@@ -10,7 +10,7 @@ mod secret;
 pub use quorate_replica::checkpoints::ProgramSecret;
 pub use secret::{read_program_secret, save_program_secret};
 
-use crate::{LaterEpochs, program::remove_all};
+use crate::LaterEpochs;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     fs::{self, OpenOptions},
@@ -275,7 +275,7 @@ fn write_modules(folder: &Path, secret: &ProgramSecret) -> io::Result<()> {
         // `PYTHONPATH` is separated by colons, and cannot escape one.
         return Err(io::Error::other("Python cannot load modules from a path with a colon"));
     }
-    remove_all(folder)?;
+    quorate_system::files::ignore_not_found(fs::remove_dir_all(folder))?;
     for (path, text) in MODULES {
         let path = folder.join(path);
         fs::create_dir_all(path.parent().unwrap_or(folder))?;

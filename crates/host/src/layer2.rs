@@ -3,15 +3,14 @@
 pub(super) mod batch_answers;
 pub(super) mod sequencer_host;
 
-use super::{FIRST_INDEX, program::Program};
 use crate::{
     CallRules, LaterEpochs,
     call::instance::{NoAnswer, ServiceInstance},
-    program::states::kept_layer::KeptLayer,
+    program::{Program, states::kept_layer::KeptLayer},
 };
 use batch_answers::BatchAnswers;
 use quorate_proof::{ChainRules, PolicyChain, receipt::layer_members};
-use quorate_replica::{deploy, was_called};
+use quorate_replica::{deploy, instance::FIRST_INDEX, was_called};
 use quorate_rollup::{
     layered::{PendingEntry, ProgramLayer, Switch},
     units::Position,

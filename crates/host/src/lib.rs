@@ -20,40 +20,21 @@
 //! The state becomes unknown when a call gets no answer, when an answer is not the agreed one, and
 //! when this process starts, because the instance may have executed calls that were never logged.
 //!
+//! Each module uses only those after it.
+//!
 //! | module | job |
 //! |---|---|
 //! | `worker` | runs the thread; [`Host`] is its handle |
-//! | `call_queue` | holds the calls that wait, and returns their answers |
-//! | `restore` | tracks the instance's state, and restores it from the log |
-//! | `history`, `reset` | read the log as calls; reset an instance |
-//! | `state_loss` | lists the reasons why an instance's state is unknown |
-//! | `snapshots`, `snapshot_store` | take, store and load snapshots of the instance's state |
-//! | `own_program` | starts and switches the program, if the replica runs it itself |
-//! | `replay_program` | runs a program with checkpoints for `audit` and `doctor` |
-//! | `version_schedule` | knows which version of the program executes which entries |
-//! | `urls` | chooses the URL under which an instance sees a request |
-//! | `epochs` | tells what later members have changed |
-//! | `full_disk` | withholds calls from a program whose disk is nearly full |
-//! | `crashing_requests` | remembers the requests that crash the instance |
-//! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
-//! | `switch_time` | tells how long requests wait for a checkpoint or a deployment |
-//! | `checkpoint_status` | tells what the comparison of checkpoints has found |
-//! | `fetch_wait` | holds a replay back while a fetched state may replace it |
-//! | `metrics` | publishes the instance's state for status pages and metrics |
-//! | `pacing` | slows a replay down where it has differed before |
-//! | `progress` | estimates how long a replay will still take |
-//! | `layer2` | puts layer 2 in front of the instance, on a chain with sequencers |
-//! | `batch_answers` | describes the requests of a batch that the instance answers differently |
-//! | `read_host`, [`route`] | run a second instance for unordered reads; name its routes |
-//! | `read_batch` | lets that instance answer a batch of reads in parallel |
-//! | `sequencer_host` | runs a sequencer's instance; [`SequencerHost`] is its handle |
-//! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
-//! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
-//! | `foreign_text` | names response headers that are not ASCII |
-//! | `body_rules` | replaces values that cannot agree, such as durations |
-//! | `listener` | lists listening sockets, which show a restart and an open port |
-//! | [`program`] | starts the instance in a sandbox, if the replica runs the program itself |
+//! | `reads` | runs a second instance for unordered reads |
+//! | `restore` | brings the instance in step with the log, and decides when to keep its files |
+//! | `layer2` | runs a sequencer's instance, and batches at a replica |
+//! | `switching` | stops a program so that it saves, and checks stored files before a start |
+//! | `status` | holds what operators see, and the reasons why a state is unknown |
+//! | `call` | sends one request, and normalizes its response |
+//! | [`program`] | runs a program; [`program::states`] keeps and deletes its checkpoints |
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
+//! | `body_rules`, `json`, [`route`] | replace values that cannot agree; name routes |
+//! | `listener`, `epochs`, `text` | list sockets; tell what later members changed; parse and quote |
 
 pub mod agreed;
 mod body_rules;
@@ -70,6 +51,7 @@ mod restore;
 pub mod route;
 mod status;
 mod switching;
+mod text;
 mod worker;
 
 pub use body_rules::{BodyRule, BodyRules};
@@ -86,6 +68,7 @@ pub use layer2::{
 };
 pub use reads::read_host::{READ_ROUTE_WRITES, ReadHost};
 pub use restore::{
+    AnswerCallback, HostParts,
     history::CallHistory,
     replay_program::ReplayProgram,
     reset::ResetMethod,
@@ -100,6 +83,4 @@ pub use status::{
     state_loss::DEPLOY_MISSING,
     switch_time::SwitchTime,
 };
-pub use worker::{AnswerCallback, Host, HostParts};
-
-use quorate_replica::instance::FIRST_INDEX;
+pub use worker::Host;

@@ -13,17 +13,17 @@ pub(super) mod snapshots;
 pub(super) mod version_schedule;
 
 use super::{
-    FIRST_INDEX,
     layer2::{Unbatcher, finish_entry},
     listener::Listener,
-    program::{Notice, NoticeBoard, ProgramPlan},
-    worker::HostParts,
+    program::{Notice, NoticeBoard},
 };
 use crate::{
+    ReviewPlan,
     call::instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
     layer2::batch_answers::BatchAnswers,
+    program::{ProgramPlan, files::room::Room},
     status::{
-        full_disk::{Room, is_server_error},
+        full_disk::is_server_error,
         metrics::{InstanceMetrics, InstanceState},
         state_loss::StateLoss,
     },
@@ -39,7 +39,8 @@ use quorate_replica::{
     difference::{Difference, Parts},
     differing_answer,
     instance::{
-        CallFailure, CallLog as _, HarmlessReads, Hint, InstanceTracker, ReplayOrigin, is_read_only,
+        CallFailure, CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin,
+        is_read_only,
     },
 };
 use quorate_system::locked;
@@ -885,4 +886,29 @@ impl<D: Disk> Restorer<D> {
             (true, false) => InstanceState::Fenced,
         })
     }
+}
+
+/// The callback that receives the answers to a slot's calls.
+pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
+
+/// The parts from which a host is built.
+pub struct HostParts<D> {
+    /// The client for the instance.
+    pub instance: ServiceInstance,
+    /// The unbatcher, on a chain with a layer 2.
+    pub layer2: Option<Unbatcher>,
+    /// The routes whose reads promise to change nothing.
+    pub read_routes: Vec<String>,
+    /// The log.
+    pub history: CallHistory<D>,
+    /// The way to reset the instance, if there is one.
+    pub reset: Option<ResetMethod>,
+    /// The snapshots of the instance's state, if they are configured.
+    pub snapshots: Option<InstanceSnapshots<D>>,
+    /// The settings for a replay that differs from the log.
+    pub review: ReviewPlan,
+    /// Whether nothing was ever executed, so that an instance in its initial state is in step.
+    pub is_at_genesis: bool,
+    /// The callback for answers.
+    pub on_answers: AnswerCallback,
 }

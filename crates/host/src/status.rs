@@ -2,6 +2,7 @@
 
 pub(super) mod checkpoint_status;
 pub(super) mod findings;
+pub(super) mod first_instance;
 pub(super) mod full_disk;
 pub(super) mod metrics;
 pub(super) mod pacing;

@@ -3,13 +3,14 @@
 pub(super) mod call_queue;
 
 use crate::{
-    CallHistory, DiskMargin, InstanceMetrics, InstanceSnapshots, ResetMethod, ReviewPlan,
-    ServiceInstance, Unbatcher, restore::Restorer, status::state_loss::StateLoss,
+    DiskMargin, InstanceMetrics, ResetMethod,
+    restore::{AnswerCallback, HostParts, Restorer},
+    status::state_loss::StateLoss,
 };
 use call_queue::{CallQueue, Work};
 use quorate_ledger::Disk;
 use quorate_replica::{acceptance, instance::Hint};
-use quorate_types::{Call, Response, Slot};
+use quorate_types::{Call, Slot};
 use std::{io, sync::Arc, thread, time::Duration};
 use tokio::{
     runtime::Builder,
@@ -30,31 +31,6 @@ const CHEAP_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// An instance that fails by itself within this time after a restore is restored less often.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
-
-/// The callback that receives the answers to a slot's calls.
-pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
-
-/// The parts from which a host is built.
-pub struct HostParts<D> {
-    /// The client for the instance.
-    pub instance: ServiceInstance,
-    /// The unbatcher, on a chain with a layer 2.
-    pub layer2: Option<Unbatcher>,
-    /// The routes whose reads promise to change nothing.
-    pub read_routes: Vec<String>,
-    /// The log.
-    pub history: CallHistory<D>,
-    /// The way to reset the instance, if there is one.
-    pub reset: Option<ResetMethod>,
-    /// The snapshots of the instance's state, if they are configured.
-    pub snapshots: Option<InstanceSnapshots<D>>,
-    /// The settings for a replay that differs from the log.
-    pub review: ReviewPlan,
-    /// Whether nothing was ever executed, so that an instance in its initial state is in step.
-    pub is_at_genesis: bool,
-    /// The callback for answers.
-    pub on_answers: AnswerCallback,
-}
 
 /// The driver's handle to the host. Dropping it stops the host.
 pub struct Host {

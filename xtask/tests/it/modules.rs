@@ -39,6 +39,15 @@ const CONFIG_LAYERS: [&str; 12] = [
     "answers",
 ];
 
+/// The modules of `host`, likewise.
+const HOST_LAYERS: &str = "worker reads restore layer2 switching status call program agreed \
+                           body_rules json route listener epochs text";
+
+/// The modules of `host::program`, likewise.
+const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_file preload \
+                              request_starts versions plan port error rules messages notices \
+                              descendants files";
+
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the
 /// crate's root.
 struct Module {
@@ -139,6 +148,48 @@ fn reading_a_configuration_does_not_depend_on_creating_a_cluster() {
     assert_none(
         refused(&modules, |from, to| points_down(&CONFIG_LAYERS, from, to)),
         "imports against the order of config's modules",
+    );
+}
+
+/// Returns the production code of `host`. A re-export counts as the item's own module.
+fn host_modules() -> Vec<Module> {
+    let mut exported = Vec::new();
+    for (file, root) in [("lib.rs", vec![]), ("program.rs", vec!["program".to_owned()])] {
+        let path = format!("crates/host/src/{file}");
+        let source = files(".rs").into_iter().find(|source| source.path == path).unwrap();
+        for statement in source.text.split("\npub use ").skip(1) {
+            let mut items = Vec::new();
+            expand(statement, root.clone(), &mut items);
+            let short = |item: &[String]| [&root, &item[item.len() - 1..]].concat();
+            exported.extend(items.into_iter().map(|item| (short(&item), item)));
+        }
+    }
+    let mut modules = modules("host");
+    modules.retain(|module| !module.path.is_empty() && module.path != ["fake"]);
+    for module in &mut modules {
+        module.uses.truncate(module.production_uses);
+        for used in &mut module.uses {
+            if let Some((_, item)) = exported.iter().find(|(short, _)| used.starts_with(short)) {
+                used.clone_from(item);
+            }
+        }
+    }
+    modules
+}
+
+#[test]
+fn a_module_of_host_uses_only_the_modules_below_it() {
+    let [outer, inner] =
+        [HOST_LAYERS, PROGRAM_LAYERS].map(|names| Vec::from_iter(names.split(' ')));
+    let is_allowed = |from: &[String], to: &[String]| match (from, to) {
+        ([one, from @ ..], [other, to @ ..]) if one == "program" && other == "program" => {
+            points_down(&inner, from, to)
+        }
+        _ => points_down(&outer, from, to),
+    };
+    assert_none(
+        refused(&host_modules(), is_allowed),
+        "imports against the order of host's modules",
     );
 }
 

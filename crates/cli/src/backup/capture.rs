@@ -3,10 +3,7 @@
 use super::failure;
 use crate::{Console, Failure, audit};
 use quorate_config::Config;
-use quorate_host::program::{
-    states::{OpenState, PackedState},
-    versions::ProgramVersions,
-};
+use quorate_host::program::states::{KeptStates, OpenState, PackedState};
 use quorate_ledger::FileDisk;
 use quorate_node::backup::{self, BackupError, Contents, Copied, Folders, versions_in};
 use std::{
@@ -68,7 +65,7 @@ pub(crate) fn capture(
     Ok((copied, contents))
 }
 
-fn wait_for_signatures(config: &Config, store: &ProgramVersions) {
+fn wait_for_signatures(config: &Config, store: &KeptStates) {
     let is_signed =
         |state: &PackedState| store.signatures(state).verify(state, config.policy()).is_some();
     let began = Instant::now();
@@ -79,7 +76,7 @@ fn wait_for_signatures(config: &Config, store: &ProgramVersions) {
 
 fn attempt(
     config: &Config,
-    store: &ProgramVersions,
+    store: &KeptStates,
     dir: &Path,
     console: &Console,
 ) -> Result<Attempt, BackupError> {
@@ -116,9 +113,9 @@ fn attempt(
 
 /// This comes last, so that the versions include all that the log and the states name.
 fn copy_program(
-    from: &ProgramVersions,
+    from: &KeptStates,
     states: &[OpenState],
-    to: &ProgramVersions,
+    to: &KeptStates,
 ) -> Result<(), BackupError> {
     states.iter().try_for_each(|state| to.put_state(state))?;
     from.copy_versions_to(to)?;

@@ -8,10 +8,7 @@ use crate::{Console, Failure, audit};
 use quorate_config::{Config, is_external};
 use quorate_host::{
     DEPLOY_MISSING,
-    program::{
-        states::{PackedState, StateFile},
-        versions::ProgramVersions,
-    },
+    program::states::{KeptStates, PackedState, StateFile},
 };
 use quorate_ledger::Log;
 use quorate_node::backup::{BackupError, Contents, Folders, versions_in};
@@ -26,7 +23,7 @@ pub(super) const NEW_BACKUP_HINT: &str = "run `quorate snapshot` again at a surv
 /// A backup's log, with the states beside it.
 pub(crate) struct BackupStates {
     pub(crate) contents: Contents,
-    pub(crate) store: ProgramVersions,
+    pub(crate) store: KeptStates,
     has_instance: bool,
 }
 

@@ -17,7 +17,7 @@ use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{
     DeploymentStatus, NewVersion, RemovedFiles, SequencerStatus, StagedVersion, Status,
 };
-use quorate_host::program::{EnvFile, Preamble, states::parse_digest};
+use quorate_host::program::{EnvFile, Preamble, parse_digest};
 use quorate_node::sign_version;
 use quorate_types::Digest;
 use rollout::Rollout;

@@ -10,7 +10,7 @@
 //! ```
 
 use super::AgreedError;
-use crate::program::states::parse_digest;
+use crate::text::parse_digest;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_replica::checkpoints::ProgramSecret;
 use quorate_system::files::write_private;

@@ -15,9 +15,9 @@ use super::{
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
 };
 use crate::{
-    BodyRules, LaterEpochs, json,
+    LaterEpochs, json,
     listener::{Listener, listeners_at},
-    program::{Preamble, Program},
+    program::{Program, rules::preamble::ResponseRules},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
@@ -26,7 +26,7 @@ use quorate_client::Endpoint;
 use quorate_gateway::{is_internal_path, may_reach_internal_path};
 use quorate_proof::{ChainRules, Coverage, Hardening, PublicUrl, passing, public_url::FORWARDED};
 use quorate_types::{Call, Request, Response};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::time::Duration;
 use thiserror::Error;
 use tokio::time::Instant;
 
@@ -85,20 +85,6 @@ impl CallRules {
         }
         crate::client_url(request, *index, &self.public_urls, |url| self.epochs.first_use(url))
             .or_else(|| PublicUrl::new(false, &self.authority))
-    }
-}
-
-/// What a version of the program removes from its responses.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ResponseRules {
-    body: BodyRules,
-    volatile: Arc<BTreeSet<String>>,
-}
-
-impl ResponseRules {
-    pub(crate) fn of(rules: &Preamble) -> Result<Self, String> {
-        let body = BodyRules::new(rules.replace.as_deref().unwrap_or_default())?;
-        Ok(Self { body, volatile: Arc::new(rules.volatile.clone().unwrap_or_default()) })
     }
 }
 

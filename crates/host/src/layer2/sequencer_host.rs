@@ -7,16 +7,19 @@
 use crate::{
     call::instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
-        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, ServedFiles,
-        states::{PackedState, kept_layer::KeptLayer},
-        versions::{NextState, ProgramVersions, StartPoint},
+        FilesError, Program, ProgramError, ProgramPlan,
+        files::room::Room,
+        report,
+        states::{
+            KeptStates, NextState, PackedState, StartPoint, kept_layer::KeptLayer,
+            served::ServedFiles,
+        },
     },
-    restore::version_schedule::run_blocking,
     status::{
-        full_disk::{DiskMargin, Room, is_server_error},
+        full_disk::{DiskMargin, is_server_error},
         state_loss::StateLoss,
     },
-    switching::file_checks::FileChecks,
+    switching::{file_checks::FileChecks, run_blocking, saving::SaveAttempts},
 };
 use bytes::Bytes;
 use quorate_rollup::{
@@ -58,7 +61,7 @@ pub struct SequencerHost {
     stop: Arc<watch::Sender<()>>,
     /// The channel closes when the thread has ended.
     ended: watch::Receiver<()>,
-    versions: ProgramVersions,
+    versions: KeptStates,
     disk: DiskMargin,
 }
 
@@ -86,7 +89,7 @@ impl SequencerHost {
         versions_of: Option<PathBuf>,
         on_event: Arc<dyn Fn(HostEvent) + Send + Sync>,
     ) -> io::Result<Self> {
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = KeptStates::beside(&plan.home);
         versions.open().map_err(io::Error::other)?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, queue) = unbounded_channel();
@@ -100,7 +103,7 @@ impl SequencerHost {
             plan,
             rules,
             versions: versions.clone(),
-            source: versions_of.as_deref().map(ProgramVersions::beside),
+            source: versions_of.as_deref().map(KeptStates::beside),
             start: None,
             client: None,
             files: Files::Unknown,
@@ -152,7 +155,7 @@ impl SequencerHost {
     }
 
     /// Returns the store to which a deployment adds its version.
-    pub fn versions(&self) -> ProgramVersions {
+    pub fn versions(&self) -> KeptStates {
         self.versions.clone()
     }
 
@@ -223,7 +226,7 @@ async fn serve(
     }
 }
 
-fn write_part(versions: &ProgramVersions, Part { from, bytes, permit }: Part) {
+fn write_part(versions: &KeptStates, Part { from, bytes, permit }: Part) {
     // The hash shows the gap when the file is adopted.
     if let Err(error) = versions.write_fetched_part(from, &bytes) {
         warn!(%error, code = "program-files", "a part of a fetched checkpoint was not written");
@@ -231,7 +234,7 @@ fn write_part(versions: &ProgramVersions, Part { from, bytes, permit }: Part) {
     drop(permit);
 }
 
-async fn adopt(versions: &ProgramVersions, state: PackedState) -> Option<(Index, Bytes)> {
+async fn adopt(versions: &KeptStates, state: PackedState) -> Option<(Index, Bytes)> {
     let versions = versions.clone();
     match run_blocking(move || versions.adopt_by_position(&state)).await {
         Ok(Some((entry, layer))) => {
@@ -265,9 +268,9 @@ struct SequencerInstance {
     /// The program as it is configured.
     plan: ProgramPlan,
     rules: CallRules,
-    versions: ProgramVersions,
+    versions: KeptStates,
     /// The store of the replica from which versions are copied.
-    source: Option<ProgramVersions>,
+    source: Option<KeptStates>,
     /// The point from which the program was last started, or failed to start.
     start: Option<StartPoint>,
     process: Program,
@@ -367,7 +370,7 @@ impl SequencerInstance {
         let find = move |previous| find_start(&versions, source.as_ref(), &plan, previous);
         let start = self.start.insert(self.checks.find_start(previous, find).await?);
         if is_first {
-            self.versions.warn_of_old_rules(&start.version);
+            report::warn_of_old_rules(&self.versions, &start.version);
         }
         self.files = Files::Unused;
         let plan = self.versions.plan(start, &self.plan);
@@ -459,8 +462,8 @@ impl SequencerInstance {
 
 /// Returns the point from which the program starts, and copies its version from `source`.
 fn find_start(
-    versions: &ProgramVersions,
-    source: Option<&ProgramVersions>,
+    versions: &KeptStates,
+    source: Option<&KeptStates>,
     plan: &ProgramPlan,
     previous: Option<StartPoint>,
 ) -> Result<StartPoint, FilesError> {

@@ -5,9 +5,9 @@
 //! replica never reads it, and the tracer takes nothing from it but that program's time.
 
 use super::{
+    messages::GuardMessage,
     preload,
     request_starts::{LEASE, RequestStart, RequestStarts},
-    sandbox::supervisor::GuardMessage,
 };
 use rustix::{
     fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create},

@@ -122,3 +122,10 @@ fn children() -> Vec<i32> {
     }
     ids_in("/proc").filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
 }
+
+/// Whether the set with this label in a process's `status` file has a signal.
+pub(crate) fn has_signal(status: &[u8], label: &str, signal: i32) -> Option<bool> {
+    let status = String::from_utf8_lossy(status);
+    let mask = status.lines().find_map(|line| line.strip_prefix(label))?;
+    Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 << (signal - 1) != 0)
+}

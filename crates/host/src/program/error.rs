@@ -1,6 +1,6 @@
 //! The reasons why a program does not run.
 
-use super::{FilesError, Mechanism, sandbox::descriptors::AGREED_DESCRIPTORS};
+use super::{FilesError, Mechanism, rules::preamble::AGREED_DESCRIPTORS};
 use crate::agreed::AgreedError;
 use std::time::Duration;
 use thiserror::Error;
@@ -86,7 +86,7 @@ pub enum ProgramError {
     },
 }
 
-pub(super) fn quote_output(output: &str) -> String {
+pub(crate) fn quote_output(output: &str) -> String {
     match output {
         "" => " (no output)".to_owned(),
         _ => format!("; its last output:\n{output}"),
@@ -117,5 +117,21 @@ impl ProgramError {
             Self::NotListening { .. } => "program-not-listening",
             Self::NotReady { .. } => "program-not-ready",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_ends_with_the_programs_output() {
+        let ended = |output: &str| {
+            let error =
+                ProgramError::Ended { command: "flask run".to_owned(), output: output.to_owned() };
+            error.to_string()
+        };
+        assert_eq!(ended("No module shop"), "`flask run` ended; its last output:\nNo module shop");
+        assert_eq!(ended(""), "`flask run` ended (no output)");
     }
 }

@@ -15,8 +15,10 @@
 //! ```
 
 pub(super) mod copying;
+pub(super) mod entries;
 pub(super) mod file_times;
 pub(super) mod local;
+pub(crate) mod room;
 
 use quorate_system::files::{ignore_not_found, short};
 use rustix::fs::{
@@ -179,7 +181,7 @@ pub(super) fn spare(home: &Path) -> PathBuf {
 }
 
 pub(super) fn stamps(home: &Path) -> PathBuf {
-    home.join(super::states::stamps::STAMPS_FILE)
+    home.join(STAMPS_FILE)
 }
 
 pub(super) fn lock(home: &Path) -> PathBuf {
@@ -358,7 +360,7 @@ pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
 
 /// Refuses a copy that would only fill the disk.
 fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    let free = crate::status::full_disk::Room::of(folder).bytes;
+    let free = room::Room::of(folder).bytes;
     if free < bytes {
         let (needed, free) = (bytes >> 20, free >> 20);
         let reason = format!(
@@ -406,6 +408,15 @@ pub(super) fn set_exact_time(path: &Path, (tv_sec, tv_nsec): (i64, i64)) -> io::
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(utimensat(CWD, &*short(path)?, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
+
+/// The folder of compiled files that Python creates on each machine.
+pub(crate) const PYTHON_CACHE: &str = "__pycache__";
+
+/// The folders of a program that belong to its state.
+pub(crate) const ROOTS: [&str; 2] = ["work", "home"];
+
+/// The file beside a `work` folder that holds each installed file's content id.
+pub(crate) const STAMPS_FILE: &str = "stamps";
 
 #[cfg(test)]
 mod tests {

@@ -1,5 +1,6 @@
 //! The rules under which a version runs. They are part of its hash.
 
 pub(super) mod mechanism;
-pub(super) mod preamble;
+pub(crate) mod preamble;
 pub(super) mod user;
+pub(super) mod volumes;

@@ -18,32 +18,31 @@
 mod access;
 pub(super) mod descriptors;
 pub(super) mod environment;
-mod exceptions;
 mod filter;
 pub(super) mod guard;
 mod kernel;
 pub(super) mod launch;
+mod machine;
 mod mounts;
 mod overlay;
 mod report;
 mod rules;
 mod secret_links;
-pub(super) mod stop;
+pub(crate) mod stop;
 pub(super) mod supervisor;
 
-pub use access::POSTGRES_SOCKETS;
-pub use exceptions::{Allowance, Author, SandboxExceptions};
-pub use kernel::KernelFeatures;
-pub(super) use kernel::Probe;
-pub use rules::port_range;
-pub use secret_links::SecretFolders;
-
 use super::{
-    AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files,
+    Author, Mechanism, ProgramPlan, SandboxExceptions, files,
+    port::ProgramPorts,
+    rules::mechanism::AGREED_HOME,
     versions::{ProgramVersions, image::ImageFolders},
 };
 use access::AccessList;
+pub use access::POSTGRES_SOCKETS;
 use filter::Fallbacks;
+pub use kernel::KernelFeatures;
+pub(super) use kernel::Probe;
+pub use rules::port_range;
 use rustix::{
     process::{DumpableBehavior, set_dumpable_behavior},
     thread::{

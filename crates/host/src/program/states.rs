@@ -1,48 +1,100 @@
-//! Offers the instance's state at a checkpoint as a stream that other replicas can fetch.
+//! Keeps the program's data at checkpoints, and offers it as streams that other replicas fetch.
+//!
+//! ```text
+//! DATA/versions/kept-ENTRY/      the instance's state before that entry
+//!     work/, home/               the program's folders; absent if it executed nothing
+//!     layer/                     on a chain with a layer 2: the layer and its position
+//!     index, times               under the rule `folder`: what else there is to know of them
+//!     stamps, hashed-by-file     which files are known copies, and the format of its hash
+//!     note                       the manifest: the next version, and whose files `work/` has
+//! DATA/versions/state-ENTRY-HASH.index   how to read such a folder as one packed state
+//! DATA/versions/state-ENTRY-HASH a packed state that was fetched, or that an older release wrote
+//! DATA/versions/spare/           an outdated folder, whose files the next start reuses
+//! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on a packed state
+//! DATA/versions/file-hashes      the hashes of the newest state's files
+//! DATA/versions/vouched          the newest state that f + 1 members held
+//! ```
 //!
 //! Each replica hashes the state that it kept last. If f + 1 replicas name the same hash, at least
 //! one of them is correct, and the state replaces all requests before it. A replica keeps that
-//! state until a later one is confirmed in the same way, and it always keeps the newest two.
+//! state until a later one is confirmed in the same way, and it always keeps the newest two. A
+//! sequencer has positions for entries, and offers nothing, because nobody trusts its states.
 //!
-//! A sequencer fetches such states too. It only unpacks them, because nobody trusts its states.
+//! # Invariants
+//! 1. A folder counts only once it has its `note`. The newest entry never decreases, unless that
+//!    state is damaged or a quorum contradicts it.
+//! 2. No folder is retired while it is the newest, an offered state names it, or a reader locks it.
+//! 3. Every offered state can be read, and has the hash in its name.
+//! 4. Files that served stay until a replay has matched.
+//!
+//! # Every function that deletes a state
+//! | function | deletes | kept safe by |
+//! |---|---|---|
+//! | `remove_state` | an offer, with its packed file | its caller, which keeps those named above |
+//! | `retire`, through `retire_unused` | a folder that nothing needs | 2 |
+//! | `remove_kept`, `remove_older_states` | a folder without a `note` | 1 |
+//! | `commit_folder` | a folder that a fetched state of the same entry replaces | 1, 3 |
+//! | `repack` | the newest folder of a doctor's trial | its packed copy |
+//! | `distrust` | the `note` of a folder in which a file changed | an older, vouched state |
+//! | `set_damaged_states_aside` | nothing: it renames what lacks its hash | 3 |
+//! | `give_up_states` | contradicted states, but it renames the oldest | the quorum's state |
+//! | `ServedFiles::confirm`, through `recycle` | the files that served before a replay | 4 |
 
 mod backup;
 mod damage;
-pub(super) mod dropped;
+mod dropped;
 pub(super) mod folder;
 mod hashes;
+mod install;
 pub(crate) mod kept_layer;
-pub(super) mod packed;
+mod packed;
 mod repair;
-pub(super) mod retire;
-pub(super) mod served;
-pub(super) mod stamps;
+mod retire;
+pub(crate) mod served;
+mod stamps;
+mod start;
+mod switch;
 
-pub use backup::{OpenState, StateFile};
+pub use backup::{CopiedVersions, OpenState, StateFile};
+pub use dropped::DroppedFiles;
 pub use quorate_replica::checkpoints::PackedState;
+pub(crate) use start::StartPoint;
+pub(crate) use switch::NextState;
 
 use super::{
     FilesError,
-    files::copying::Holes,
-    versions::{
-        COMMITTING, KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, lock_folder,
-        read_manifest, remove, sync_all, write_manifest,
+    files::{
+        copying::Holes,
+        entries::{remove, sync_all},
     },
+    versions::{ProgramVersions, UNFINISHED_PREFIX},
 };
+use crate::text::parse_digest;
 use kept_layer::KeptLayer;
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
+use quorate_rollup::units::Position;
 use quorate_system::{
-    files::{ignore_not_found, rename, sync_parent, write},
+    files::{ignore_not_found, make_folder, rename, sync_parent, write},
     locked,
 };
 use quorate_types::{Digest, Index, Wire as _};
+use retire::lock_folder;
 use std::{
     collections::BTreeMap,
     fs::{self, File},
     io,
+    ops::Deref,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
+    sync::Mutex,
 };
+use switch::{Manifest, read_manifest, write_manifest};
+
+/// The prefix of the folders of kept states.
+const KEPT_PREFIX: &str = "kept-";
+
+/// Held while a state is committed, because a fetch and a switch may fill the same folder.
+static COMMITTING: Mutex<()> = Mutex::new(());
 
 /// The prefix of the file names, which have the form `state-ENTRY-HASH`.
 const STATE_PREFIX: &str = "state-";
@@ -59,13 +111,72 @@ const FETCH_FILE: &str = "unfinished-state";
 /// The folder into which that file is unpacked.
 const UNPACK_FOLDER: &str = "unfinished-kept";
 
-impl ProgramVersions {
+/// The kept states in a store. It also offers the store's versions, which know nothing of states.
+#[derive(Clone, Debug)]
+pub struct KeptStates(ProgramVersions);
+
+impl Deref for KeptStates {
+    type Target = ProgramVersions;
+
+    fn deref(&self) -> &ProgramVersions {
+        &self.0
+    }
+}
+
+impl KeptStates {
+    /// Returns the states next to a program's private folder.
+    pub fn beside(home: &Path) -> Self {
+        Self(ProgramVersions::beside(home))
+    }
+
+    /// Creates a sequencer's store, or removes what a crash left in it.
+    pub(crate) fn open(&self) -> Result<(), FilesError> {
+        make_folder(self.path()).map_err(FilesError::at(self.path()))?;
+        for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
+            // This fails for folders, which are removed next.
+            let _ = fs::remove_file(self.path().join(name));
+        }
+        self.remove_unfinished();
+        self.remove_older_states()
+    }
+
+    /// Returns the manifest and the folder of the newest kept state.
+    fn newest(&self) -> Option<(Manifest, PathBuf)> {
+        let with_manifest =
+            self.all_kept().filter_map(|folder| Some((read_manifest(&folder)?, folder)));
+        with_manifest.max_by_key(|(manifest, _)| manifest.next)
+    }
+
+    fn all_kept(&self) -> impl Iterator<Item = PathBuf> + '_ {
+        self.names().filter(|name| name.starts_with(KEPT_PREFIX)).map(|name| self.path().join(name))
+    }
+
+    /// Returns whether the kept state replaces every entry before `next`.
+    pub(crate) fn has_reached(&self, next: Index) -> bool {
+        self.newest().is_some_and(|(manifest, _)| manifest.next >= next)
+    }
+
+    /// Returns the entry before which the newest state was kept.
+    pub fn kept_entry(&self) -> Option<Index> {
+        self.newest().map(|(manifest, _)| manifest.next)
+    }
+
+    /// Returns the position at which a sequencer's kept files end, or 0 if it has none.
+    pub(crate) fn kept_position(&self) -> Position {
+        Position(self.newest().map_or(0, |(manifest, _)| manifest.next.0))
+    }
+
+    /// Whether the program has passed a checkpoint or a deployment.
+    pub fn has_kept_state(&self) -> bool {
+        self.newest().is_some()
+    }
+
     /// Returns the packed states of this replica, the oldest first.
     pub fn states(&self) -> Vec<PackedState> {
         let read = |name: &str| {
-            let ((next, digest), path) = (parse_name(name)?, self.0.join(name));
+            let ((next, digest), path) = (parse_name(name)?, self.path().join(name));
             let bytes = if is_layout(&path) {
-                let layout = Layout::open(&path, &self.0).ok()?;
+                let layout = Layout::open(&path, self.path()).ok()?;
                 read_manifest(&layout.folder).filter(|manifest| manifest.next >= next)?;
                 layout.bytes()
             } else {
@@ -83,12 +194,12 @@ impl ProgramVersions {
     /// nothing between them. A layout that cannot be read now is an error, because it may name it.
     pub(super) fn states_in(&self, folder: &Path) -> io::Result<Vec<PackedState>> {
         let mut states = Vec::new();
-        for entry in fs::read_dir(&self.0)? {
+        for entry in fs::read_dir(self.path())? {
             let entry = entry?;
             if let Some((next, digest)) = entry.file_name().to_str().and_then(parse_name)
                 && is_layout(&entry.path())
             {
-                match Layout::open(&entry.path(), &self.0) {
+                match Layout::open(&entry.path(), self.path()) {
                     Ok(layout) if layout.folder == folder => {
                         states.push(PackedState { next, digest, bytes: layout.bytes() })
                     }
@@ -112,8 +223,8 @@ impl ProgramVersions {
 
     /// Removes the layouts whose folders are gone, as after a downgrade.
     pub(super) fn forget_lost_states(&self) {
-        for path in self.names().map(|name| self.0.join(name)).filter(|path| is_layout(path)) {
-            if let Ok(layout) = Layout::open(&path, &self.0)
+        for path in self.names().map(|name| self.path().join(name)).filter(|path| is_layout(path)) {
+            if let Ok(layout) = Layout::open(&path, self.path())
                 && matches!(layout.folder.try_exists(), Ok(false))
             {
                 // A leftover only wastes space.
@@ -124,21 +235,22 @@ impl ProgramVersions {
 
     /// Hashes the state that was kept last and stores its layout, unless that was done before.
     pub fn pack_newest(&self) -> Result<(), FilesError> {
-        self.pack_newest_into(self).map(drop)
+        self.pack_newest_into(self.path()).map(drop)
     }
 
     /// Stores the layout in `to`, and opens the state.
-    fn pack_newest_into(&self, to: &Self) -> Result<Option<(PackedState, StateBytes)>, FilesError> {
+    fn pack_newest_into(&self, to: &Path) -> Result<Option<(PackedState, StateBytes)>, FilesError> {
         let Some((manifest, folder)) = self.newest() else { return Ok(None) };
         if self.states().iter().any(|state| state.next >= manifest.next) {
             return Ok(None);
         }
         let (_lock, to_error) = (lock_folder(&folder)?, FilesError::at(&folder));
         let (digest, layout) =
-            self.hash_folder(&folder, &manifest, to.0 == self.0).map_err(&to_error)?;
-        let path = to.layout_path(manifest.next, &digest);
+            self.hash_folder(&folder, &manifest, to == self.path()).map_err(&to_error)?;
+        let path = self.layout_path(manifest.next, &digest);
+        let path = to.join(path.file_name().unwrap_or_default());
         let layout = write(&path, layout)
-            .and_then(|()| Layout::open(&path, &self.0))
+            .and_then(|()| Layout::open(&path, self.path()))
             .map_err(FilesError::at(&path))?;
         let state = PackedState { next: manifest.next, digest, bytes: layout.bytes() };
         Ok(Some((state, StateBytes::kept(layout).map_err(to_error)?)))
@@ -151,7 +263,7 @@ impl ProgramVersions {
             return Ok(BTreeMap::new());
         };
         let hashes = hash_entries(&folder, &manifest).map_err(FilesError::at(&folder))?;
-        let file = self.0.join(FETCH_FILE);
+        let file = self.path().join(FETCH_FILE);
         self.open_bytes(&state)
             .and_then(|bytes| bytes.save(&file))
             .map_err(FilesError::at(&file))?;
@@ -161,7 +273,7 @@ impl ProgramVersions {
 
     /// Returns the path of a packed state.
     pub fn state_path(&self, next: Index, digest: &Digest) -> PathBuf {
-        self.0.join(format!("{STATE_PREFIX}{next}-{digest}"))
+        self.path().join(format!("{STATE_PREFIX}{next}-{digest}"))
     }
 
     fn layout_path(&self, next: Index, digest: &Digest) -> PathBuf {
@@ -193,13 +305,13 @@ impl ProgramVersions {
 
     /// Stores that f + 1 replicas hold this state.
     pub fn note_vouched(&self, state: &PackedState) -> Result<(), FilesError> {
-        let path = self.0.join(VOUCHED_FILE);
+        let path = self.path().join(VOUCHED_FILE);
         write(&path, state.to_wire()).map_err(FilesError::at(&path))
     }
 
     /// Returns the state that was noted last.
     pub fn vouched(&self) -> Option<PackedState> {
-        PackedState::from_wire(&fs::read(self.0.join(VOUCHED_FILE)).ok()?, 64).ok()
+        PackedState::from_wire(&fs::read(self.path().join(VOUCHED_FILE)).ok()?, 64).ok()
     }
 
     /// Reads up to `bytes_max` bytes at the offset `from`. The result is empty at the end.
@@ -211,7 +323,7 @@ impl ProgramVersions {
 
     /// Writes the next part of the file that is being fetched.
     pub fn write_fetched_part(&self, from: u64, part: &[u8]) -> io::Result<()> {
-        let path = self.0.join(FETCH_FILE);
+        let path = self.path().join(FETCH_FILE);
         let file = File::options().create(true).write(true).truncate(from == 0).open(path)?;
         file.write_all_at(part, from)
     }
@@ -228,7 +340,7 @@ impl ProgramVersions {
         prepare: impl FnOnce() -> Result<(), FilesError>,
     ) -> Result<bool, FilesError> {
         let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(false) };
-        let file = self.0.join(FETCH_FILE);
+        let file = self.path().join(FETCH_FILE);
         File::open(&file).and_then(|file| file.sync_all()).map_err(FilesError::at(&file))?;
         let _committing = locked(&COMMITTING);
         prepare()?;
@@ -250,9 +362,9 @@ impl ProgramVersions {
         state: &PackedState,
     ) -> Result<Option<(Index, KeptLayer)>, FilesError> {
         let adopted = self.keep_by_position(state);
-        let file = self.0.join(FETCH_FILE);
+        let file = self.path().join(FETCH_FILE);
         // The next fetch or the next start removes a leftover.
-        let _ = (fs::remove_file(file), remove(&self.0.join(UNPACK_FOLDER)));
+        let _ = (fs::remove_file(file), remove(&self.path().join(UNPACK_FOLDER)));
         adopted
     }
 
@@ -279,7 +391,7 @@ impl ProgramVersions {
         &self,
         state: &PackedState,
     ) -> Result<Option<(Manifest, PathBuf)>, FilesError> {
-        let (file, folder) = (self.0.join(FETCH_FILE), self.0.join(UNPACK_FOLDER));
+        let (file, folder) = (self.path().join(FETCH_FILE), self.path().join(UNPACK_FOLDER));
         if !has_hash(&file, &state.digest).map_err(FilesError::at(&file))? {
             return Ok(None);
         }
@@ -304,11 +416,12 @@ impl ProgramVersions {
     fn commit_folder(&self, folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
         // A switch may have reused an older folder for the state that this one replaces.
         let same = self.newest().filter(|(newest, _)| newest.next == manifest.next);
-        let to = same.map_or(self.0.join(format!("{KEPT_PREFIX}{}", manifest.next)), |it| it.1);
+        let to =
+            same.map_or(self.path().join(format!("{KEPT_PREFIX}{}", manifest.next)), |it| it.1);
         write_manifest(folder, manifest)?;
         sync_all(folder).map_err(FilesError::at(&to))?;
         // A crash must not leave a part of the state that is replaced.
-        let replaced = self.0.join(format!("{UNFINISHED_PREFIX}replaced"));
+        let replaced = self.path().join(format!("{UNFINISHED_PREFIX}replaced"));
         remove(&replaced)?;
         self.forget_states_in(&to).map_err(FilesError::at(&to))?;
         if to.exists() {
@@ -346,105 +459,5 @@ fn parse_name(name: &str) -> Option<(Index, Digest)> {
     Some((Index(next.parse().ok()?), parse_digest(digest)?))
 }
 
-/// Parses a hash in the exact form that file names use.
-pub fn parse_digest(text: &str) -> Option<Digest> {
-    let digest = Digest(hex::FromHex::from_hex(text).ok()?);
-    (digest.to_string() == text).then_some(digest)
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::program::{
-        Preamble, files,
-        versions::{NextState, tests::Fixture},
-    };
-    use quorate_types::UnixMillis;
-
-    pub(super) fn with_checkpoint(
-        replica: &tempfile::TempDir,
-        next: u64,
-        text: &str,
-    ) -> ProgramVersions {
-        ProgramVersions::kept_for_test(&replica.path().join("program"), next, text)
-    }
-
-    /// Writes a peer's newest state into the file that is being fetched.
-    pub(super) fn fetch(source: &ProgramVersions, target: &ProgramVersions) -> PackedState {
-        let state = source.states().pop().unwrap();
-        target.write_fetched_part(0, &source.read_part(&state, 0, state.bytes).unwrap()).unwrap();
-        state
-    }
-
-    /// Returns the entry and the data of the newest kept state.
-    pub(super) fn kept(versions: &ProgramVersions) -> (u64, String) {
-        let (manifest, folder) = versions.newest().unwrap();
-        (manifest.next.0, fs::read_to_string(folder.join("work/shop.db")).unwrap())
-    }
-
-    /// A replica with a program of some edition.
-    pub(super) fn replica(edition: u8) -> Fixture {
-        let mut fixture = Fixture::new(&[("app", "1")]);
-        fixture.plan.command = Preamble { edition, ..Preamble::NEWEST }.join("run");
-        fixture
-    }
-
-    /// Lets its program write some data, and keeps and hashes that.
-    pub(super) fn checkpoint(Fixture { versions, plan, .. }: &Fixture, next: u64, text: &str) {
-        let start = versions.start_point(plan).unwrap();
-        versions.plan(&start, plan).unwrap().create_folder(None).unwrap();
-        fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
-        let state = NextState {
-            next: Index(next),
-            time: UnixMillis(next),
-            version: start.version,
-            layer: None,
-        };
-        versions.switch(&plan.home, &start, true, &state).unwrap();
-        versions.pack_newest().unwrap();
-    }
-
-    #[test]
-    fn a_state_goes_from_one_replica_to_another_in_parts() {
-        let folders: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-        let source = with_checkpoint(&folders[0], 9, "tea");
-        let state = source.states()[0];
-        assert_eq!(with_checkpoint(&folders[1], 9, "tea").states(), [state]);
-        let target = ProgramVersions::beside(&folders[2].path().join("program"));
-        fs::create_dir_all(&target.0).unwrap();
-        let mut from = 0;
-        while from < state.bytes {
-            let part = source.read_part(&state, from, 50).unwrap();
-            target.write_fetched_part(from, &part).unwrap();
-            from += part.len() as u64;
-        }
-        let another = PackedState { digest: Digest([0; 32]), ..state };
-        assert!(!target.adopt_fetched(&another).unwrap());
-        assert!(target.adopt_fetched(&state).unwrap());
-        assert_eq!(target.states(), [state], "it can serve the file to others");
-        let (manifest, kept) = target.newest().unwrap();
-        assert_eq!(manifest.next, Index(9));
-        assert_eq!(fs::read_to_string(kept.join("work/shop.db")).unwrap(), "tea");
-    }
-
-    #[test]
-    fn of_a_fetched_state_and_a_switch_the_first_to_reach_an_entry_is_kept() {
-        let peer = tempfile::tempdir().unwrap();
-        let source = with_checkpoint(&peer, 9, "tea");
-        let state = source.states()[0];
-        let adopt = |target: &ProgramVersions| {
-            assert!(target.adopt_fetched(&fetch(&source, target)).unwrap())
-        };
-        for switch_at in [7, 9] {
-            let replica = tempfile::tempdir().unwrap();
-            adopt(&with_checkpoint(&replica, 5, "milk"));
-            assert_eq!(kept(&with_checkpoint(&replica, switch_at, "milk")), (9, "tea".to_owned()));
-        }
-        let replica = tempfile::tempdir().unwrap();
-        let recovered = with_checkpoint(&replica, 9, "milk");
-        adopt(&recovered);
-        assert_eq!(kept(&recovered), (9, "milk".to_owned()));
-        assert!(recovered.states().contains(&state), "it is not fetched again");
-        assert!(!recovered.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
-    }
-}
+pub(crate) mod tests;

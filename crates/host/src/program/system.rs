@@ -3,28 +3,30 @@
 //! The tracer reports the paths. A thread hashes those that the sandbox opens to the program, so
 //! neither a program nor another member's backup can have a key hashed.
 
-mod record;
-
 use super::{
-    ProgramPlan, files,
+    ProgramPlan,
+    files::{self, entries::hash_file},
+    plan::SystemWatch,
     sandbox::Sandbox,
-    versions::{ProgramVersions, hash_file},
+    versions::{
+        ProgramVersions,
+        system_record::{RECORD_FILE, Sighting, SystemRecord},
+    },
 };
-use crate::FIRST_INDEX;
 use quorate_gateway::ProgramWarning;
+use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::{
     files::{ignore_not_found, write},
     locked,
 };
-use quorate_types::{Digest, Index, Wire as _};
-use record::{Sighting, SystemRecord};
+use quorate_types::{Digest, Wire as _};
 use std::{
     cell::OnceCell,
     collections::BTreeSet,
     fs::{self, File},
     io::{self, Read as _},
     os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Mutex,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
@@ -34,22 +36,12 @@ use std::{
 };
 use tracing::{debug, warn};
 
-/// The record in a version's folder, and the paths that had changed at its last start.
-const RECORD_FILE: &str = "system";
 const CHANGED_FILE: &str = "system-changed";
 
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// How many paths a warning names.
 const NAMED_MAX: usize = 5;
-
-/// Where a start of a stored version records the machine's files.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct SystemWatch {
-    /// The version's folder.
-    pub(super) folder: PathBuf,
-    pub(super) start: Index,
-}
 
 /// The files of the machine that have changed.
 #[derive(Debug, Default)]
@@ -165,7 +157,7 @@ impl ProgramVersions {
     pub fn all_system_changes(&self, plan: &ProgramPlan) -> SystemChanges {
         let mut changed = BTreeSet::new();
         for version in self.all() {
-            let Some(plan) = self.plan_at_genesis(version, plan) else { continue };
+            let Some(plan) = self.plan_of(&version, FIRST_INDEX, plan) else { continue };
             let machine = Machine { plan, readable: OnceCell::new() };
             let mut record = SystemRecord::read(&self.folder(&version).join(RECORD_FILE));
             changed.extend(record.start_at(FIRST_INDEX, &|path, last| machine.look(path, last)));
@@ -174,19 +166,10 @@ impl ProgramVersions {
     }
 }
 
-/// Copies the record from one folder of a version to another.
-pub(super) fn copy_record(from: &Path, to: &Path) -> io::Result<()> {
-    let record = SystemRecord::read(&from.join(RECORD_FILE));
-    if record == SystemRecord::default() {
-        Ok(())
-    } else {
-        fs::write(to.join(RECORD_FILE), record.to_wire())
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{super::versions::tests::Fixture, *};
+    use super::*;
+    use crate::program::states::tests::Fixture;
 
     #[test]
     fn a_closed_file_is_never_hashed_and_a_public_warning_names_no_path() {

@@ -38,7 +38,7 @@ pub(super) use go::is_go;
 
 use super::{
     descendants,
-    sandbox::supervisor::{GuardMessage, TracedProgram},
+    messages::{GuardMessage, TracedProgram},
 };
 use attributes::{Attributes, PendingStat};
 use clock::{Clock, PendingWait};

@@ -9,30 +9,25 @@ use crate::{
     CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     program::{Program, ProgramPlan},
     route,
-    status::pacing::{PAUSE_MAX, Pacing},
+    status::first_instance::{FirstInstance, Start},
 };
 use quorate_ledger::Disk;
-use quorate_replica::{
-    answers::differing_answer,
-    difference::{Difference, Parts},
-    instance::CallLog as _,
-};
+use quorate_replica::{answers::differing_answer, difference::Difference, instance::CallLog as _};
 use quorate_system::locked;
 use quorate_types::{Call, Index};
 use std::{
-    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     io,
     sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     thread,
     time::Duration,
 };
 use tokio::{
     runtime::Builder,
-    sync::{mpsc, watch},
+    sync::mpsc,
     time::{Instant, sleep, timeout},
 };
 use tracing::{info, warn};
@@ -46,73 +41,6 @@ const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// The shortest and the longest pause before a failed read instance starts again.
 const RESTART_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
-
-/// One start of the first instance.
-#[derive(Clone, Debug, PartialEq)]
-struct Start {
-    plan: ProgramPlan,
-    next: Index,
-    /// How often the files that a plan names had been replaced by then.
-    replacements: u64,
-}
-
-/// What the first instance publishes: its start, and the size of the log up to which that holds.
-#[derive(Debug, Default)]
-pub(crate) struct FirstInstance {
-    state: watch::Sender<(Option<Arc<Start>>, u64)>,
-    /// How often the read instance has answered a logged request differently after a read.
-    differences: AtomicU8,
-    pub(crate) lessons: Mutex<ReplayLessons>,
-}
-
-/// What replays from the current start have needed.
-#[derive(Debug, Default)]
-pub(crate) struct ReplayLessons {
-    pub(crate) pacing: Pacing,
-    /// The longest pause after every write.
-    pub(crate) pause_limit: Duration,
-    /// How often the read instance has differed before its first read.
-    failures: u32,
-    /// The entries whose differences operators have accepted.
-    pub(crate) accepted: BTreeMap<Index, Parts>,
-    /// The entries that the first instance did not execute, because they crash it.
-    pub(crate) skipped: BTreeSet<Index>,
-    /// How long it waited after its start. Both kinds of entry could hide that it was not ready.
-    pub(crate) wait: Duration,
-}
-
-impl ReplayLessons {
-    fn pause_before(&mut self, call: &Call) -> Option<Duration> {
-        self.pacing.pause_before(call, self.pause_limit, Instant::now())
-    }
-
-    /// Each attempt of the read instance finds only one difference, so it soon paces all writes.
-    fn note_difference(&mut self, entry: Index) {
-        self.pacing.note_difference(entry);
-        self.failures = self.failures.saturating_add(1);
-        self.pause_limit = self.pause_limit.max(match self.failures {
-            ..3 => Duration::ZERO,
-            3 => PAUSE_MAX / 10,
-            4 => PAUSE_MAX,
-            _ => Duration::MAX,
-        });
-    }
-}
-
-impl FirstInstance {
-    pub(crate) fn publish_start(&self, plan: &ProgramPlan, next: Index, replacements: u64) {
-        let start = Some(Arc::new(Start { plan: plan.clone(), next, replacements }));
-        if self.state.borrow().0 != start {
-            *locked(&self.lessons) = ReplayLessons::default();
-            self.state.send_replace((start, next.0));
-        }
-    }
-
-    pub(crate) fn publish_reach(&self, size: Index) {
-        self.state
-            .send_if_modified(|(_, reach)| std::mem::replace(reach, size.0.max(*reach)) < size.0);
-    }
-}
 
 impl InstanceMetrics {
     /// Returns why the read routes are switched off, if they are.

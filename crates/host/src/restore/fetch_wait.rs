@@ -1,7 +1,10 @@
 //! Holds a replay back while a state of other replicas may replace it.
 
-use crate::{CheckpointStatus, Compared, FIRST_INDEX, status::state_loss::StateLoss};
-use quorate_replica::checkpoints::{SHORT_REPLAY, STALL_MS};
+use crate::{CheckpointStatus, Compared, status::state_loss::StateLoss};
+use quorate_replica::{
+    checkpoints::{SHORT_REPLAY, STALL_MS},
+    instance::FIRST_INDEX,
+};
 use quorate_types::Index;
 use std::time::Duration;
 use tokio::{sync::watch, time::timeout};

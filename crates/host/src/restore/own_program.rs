@@ -5,19 +5,21 @@
 //! replaces a broken version could never be ordered. The program has had no call since its start
 //! point, so it has the right state whenever it does start.
 
-use super::{
-    history::CallHistory,
-    version_schedule::{VersionSchedule, run_blocking},
-};
+use super::{history::CallHistory, version_schedule::VersionSchedule};
 use crate::{
     call::instance::ServiceInstance,
     layer2::Unbatcher,
-    program::{Program, ProgramError, ProgramPlan, ServedFiles, can_clone, versions::StartPoint},
+    program::{
+        Program, ProgramError, ProgramPlan,
+        files::can_clone,
+        states::{StartPoint, served::ServedFiles},
+    },
     route,
     status::{
         metrics::{InstanceMetrics, InstanceProblem},
         state_loss::StateLoss,
     },
+    switching::run_blocking,
 };
 use quorate_client::Endpoint;
 use quorate_ledger::Disk;

@@ -3,11 +3,11 @@
 use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
     program::{
-        FilesError, Program, ProgramPlan, SaveAttempts,
-        states::{StateFile, kept_layer::KeptLayer},
-        versions::{NextState, ProgramVersions, StartPoint},
+        FilesError, Program, ProgramPlan,
+        states::{KeptStates, NextState, StartPoint, StateFile, kept_layer::KeptLayer},
     },
     status::state_loss::StateLoss,
+    switching::saving::SaveAttempts,
 };
 use quorate_client::Endpoint;
 use quorate_rollup::units::Position;
@@ -18,14 +18,14 @@ use std::{collections::BTreeMap, path::PathBuf};
 #[derive(Debug)]
 pub struct ReplayProgram {
     plan: ProgramPlan,
-    versions: ProgramVersions,
+    versions: KeptStates,
     start: StartPoint,
     /// `None` before the first start, and after a checkpoint.
     process: Option<Program>,
     /// The version that runs after the next checkpoint.
     deployed: Option<Digest>,
     /// The auditor's own store, and that of the audited folder.
-    sources: [Option<ProgramVersions>; 2],
+    sources: [Option<KeptStates>; 2],
     /// Why the audited folder could not supply the newest version.
     refusal: Option<String>,
 }
@@ -47,12 +47,12 @@ fn problem_of_tool(loss: StateLoss) -> InstanceProblem {
 impl ReplayProgram {
     /// Stores the program's files, without starting it.
     pub fn new(plan: ProgramPlan) -> Result<Self, InstanceProblem> {
-        let start = ProgramVersions::beside(&plan.home).start_point(&plan).map_err(problem)?;
+        let start = KeptStates::beside(&plan.home).start_point(&plan).map_err(problem)?;
         Ok(Self::at(start, plan))
     }
 
     fn at(start: StartPoint, plan: ProgramPlan) -> Self {
-        let (versions, sources) = (ProgramVersions::beside(&plan.home), [None, None]);
+        let (versions, sources) = (KeptStates::beside(&plan.home), [None, None]);
         Self { start, plan, versions, process: None, deployed: None, sources, refusal: None }
     }
 
@@ -60,7 +60,7 @@ impl ReplayProgram {
     /// must name that version, it begins from there.
     pub fn of_audited(
         plan: ProgramPlan,
-        audited: ProgramVersions,
+        audited: KeptStates,
         version: Digest,
         state: Option<&StateFile>,
     ) -> Result<Self, InstanceProblem> {
@@ -87,9 +87,9 @@ impl ReplayProgram {
     pub fn follow(
         &mut self,
         replica: &ProgramPlan,
-        audited: Option<ProgramVersions>,
+        audited: Option<KeptStates>,
     ) -> Result<(), InstanceProblem> {
-        self.sources = [Some(ProgramVersions::beside(&replica.home)), audited];
+        self.sources = [Some(KeptStates::beside(&replica.home)), audited];
         self.plan.readiness = replica.readiness.clone();
         self.deploy(self.start.version)
     }

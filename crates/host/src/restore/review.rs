@@ -6,7 +6,7 @@
 use super::history::CallHistory;
 use crate::{
     LaterEpochs,
-    program::{ProgramPlan, versions::ProgramVersions},
+    program::{ProgramPlan, states::KeptStates},
     status::{
         findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
         metrics::InstanceMetrics,
@@ -81,7 +81,7 @@ pub(crate) struct ReplayReview {
     named_path: Option<String>,
     quorum: usize,
     /// The store of the program's states, if the replica runs one.
-    checkpoints: Option<ProgramVersions>,
+    checkpoints: Option<KeptStates>,
     configured_interval: Option<u64>,
     details_path: PathBuf,
     metrics: Arc<InstanceMetrics>,
@@ -110,7 +110,7 @@ impl ReplayReview {
             named_path: None,
             next_tick: Instant::now(),
             quorum: plan.quorum,
-            checkpoints: program.map(|plan| ProgramVersions::beside(&plan.home)),
+            checkpoints: program.map(|plan| KeptStates::beside(&plan.home)),
             configured_interval: program.and_then(|plan| plan.checkpoint_entries),
             details_path,
             metrics,

@@ -15,22 +15,25 @@
 
 use super::history::CallHistory;
 use crate::{
-    DiskMargin, FIRST_INDEX,
+    DiskMargin,
     agreed::AgreedValues,
     layer2::Unbatcher,
     program::{
-        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts,
-        versions::{NextState, ProgramVersions, StartPoint},
+        Program, ProgramPlan, report,
+        states::{KeptStates, NextState, StartPoint},
     },
     status::state_loss::StateLoss,
-    switching::file_checks::FileChecks,
+    switching::{file_checks::FileChecks, run_blocking, saving::SaveAttempts},
 };
 use quorate_ledger::Disk;
 use quorate_proof::{ChainRules, Entry};
-use quorate_replica::{deploy, instance::CallLog as _, was_called};
+use quorate_replica::{
+    deploy,
+    instance::{CallLog as _, FIRST_INDEX},
+    was_called,
+};
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// Scans the log for the positions at which the program switches.
@@ -38,7 +41,7 @@ use tracing::warn;
 pub(crate) struct VersionSchedule {
     /// The program as it is configured.
     plan: ProgramPlan,
-    versions: ProgramVersions,
+    versions: KeptStates,
     /// The point from which the instance was started.
     start: Option<StartPoint>,
     /// The entries between that version's checkpoints. While it is missing, none is taken.
@@ -70,7 +73,7 @@ struct DueSwitch {
 
 impl VersionSchedule {
     pub(crate) fn new(plan: ProgramPlan) -> Self {
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = KeptStates::beside(&plan.home);
         versions.remove_unfinished();
         Self {
             plan,
@@ -253,7 +256,7 @@ impl VersionSchedule {
             return Err(StateLoss::LogBehind(start.next));
         }
         if self.start.replace(start.clone()).is_none() {
-            self.versions.warn_of_old_rules(&start.version);
+            report::warn_of_old_rules(&self.versions, &start.version);
         }
         if let Some(layer2) = layer2 {
             // The program need not start if the replay lacks its first request.
@@ -327,20 +330,10 @@ async fn resume_layer(layer2: &mut Unbatcher, start: StartPoint) -> Result<(), S
     }
 }
 
-/// Runs file operations on another thread, so that the host's thread can handle waiting calls.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, FilesError> + Send + 'static,
-) -> Result<T, StateLoss> {
-    match spawn_blocking(work).await {
-        Ok(result) => result.map_err(|error| StateLoss::Program(ProgramError::Files(error))),
-        Err(error) => Err(StateLoss::Reset(error.to_string())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LaterEpoch, program::versions::tests::Fixture};
+    use crate::{LaterEpoch, program::states::tests::Fixture};
     use quorate_proof::{PolicyTree, Strict};
 
     /// A schedule that has scanned an epoch's end, before the next epoch is known.

@@ -12,6 +12,7 @@
 //! | below 16 MiB, before or after a server error | Likewise. |
 
 use super::state_loss::StateLoss;
+use crate::program::files::room::Room;
 use quorate_gateway::ProgramWarning;
 use quorate_types::Response;
 use std::path::{Path, PathBuf};
@@ -24,44 +25,6 @@ const BODIES_PER_MARGIN: u64 = 4;
 
 /// The margin takes at most this part of a disk, so that a small one keeps serving.
 const MARGINS_PER_DISK: u64 = 10;
-
-/// An amount of disk space. A file system that does not tell has the largest values.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Room {
-    pub(crate) bytes: u64,
-    files: u64,
-}
-
-impl Room {
-    pub(crate) const UNKNOWN: Self = Self { bytes: u64::MAX, files: u64::MAX };
-
-    /// Returns what is free on the disk of a path, which need not exist yet.
-    pub(crate) fn of(path: &Path) -> Self {
-        Self::free_and_total(path).0
-    }
-
-    fn free_and_total(path: &Path) -> (Self, Self) {
-        let (mut free, mut total) = (Self::UNKNOWN, Self::UNKNOWN);
-        if let Some(disk) = path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()) {
-            if disk.f_blocks > 0 {
-                free.bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-                total.bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
-            }
-            if disk.f_files > 0 {
-                (free.files, total.files) = (disk.f_favail, disk.f_files);
-            }
-        }
-        (free, total)
-    }
-
-    fn is_below(self, needed: Self) -> bool {
-        self.bytes < needed.bytes || self.files < needed.files
-    }
-
-    fn map(self, scale: impl Fn(u64) -> u64) -> Self {
-        Self { bytes: scale(self.bytes), files: scale(self.files) }
-    }
-}
 
 /// The free space that a program's disk must have. The default checks nothing.
 #[derive(Clone, Debug, Default)]

@@ -1,13 +1,14 @@
 //! Publishes the instance's state for status pages and metrics.
 
-use super::{findings::ReplayFindings, progress::ReplayProgress, state_loss::REPLAY_DIFFERS};
-use crate::{
-    CheckpointStatus, DiskMargin, FIRST_INDEX, SwitchTime, reads::read_host::FirstInstance,
+use super::{
+    findings::ReplayFindings, first_instance::FirstInstance, progress::ReplayProgress,
+    state_loss::REPLAY_DIFFERS,
 };
+use crate::{CheckpointStatus, DiskMargin, SwitchTime};
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
 use quorate_gateway::{DifferenceStatus, ProgramWarning, codes};
-use quorate_replica::answers::is_unanswered;
+use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
 use std::{

@@ -3,12 +3,12 @@
 //! That precedes every start, except the one after a switch, which must stay short and uses files
 //! that were just written. An instance that waits for something does not repeat the checks.
 
+use super::run_blocking;
 use crate::{
     program::{
         FilesError,
-        versions::{ProgramVersions, StartPoint},
+        states::{KeptStates, StartPoint},
     },
-    restore::version_schedule::run_blocking,
     status::state_loss::StateLoss,
 };
 use quorate_types::Digest;
@@ -17,7 +17,7 @@ use std::mem::take;
 /// What is known about the files in a store.
 #[derive(Debug)]
 pub(crate) struct FileChecks {
-    versions: ProgramVersions,
+    versions: KeptStates,
     is_due: bool,
     intact_version: Option<Digest>,
     has_differed: bool,
@@ -29,7 +29,7 @@ pub(crate) struct FileChecks {
 }
 
 impl FileChecks {
-    pub(crate) fn new(versions: ProgramVersions) -> Self {
+    pub(crate) fn new(versions: KeptStates) -> Self {
         Self {
             versions,
             is_due: true,
@@ -129,7 +129,7 @@ impl FileChecks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::versions::tests::Fixture;
+    use crate::program::states::tests::Fixture;
     use std::fs;
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Holds the calls that wait for the instance, and passes their answers to the driver.
 
-use super::{AnswerCallback, DriverGone};
+use super::DriverGone;
+use crate::restore::AnswerCallback;
 use quorate_replica::instance::Hint;
 use quorate_types::{Call, Response, Slot};
 use std::{sync::Arc, time::Duration};

@@ -1,18 +1,21 @@
 use super::*;
 use crate::{
-    CallRules, InstanceSnapshotPlan, InstanceState,
+    CallHistory, CallRules, InstanceSnapshotPlan, InstanceSnapshots, InstanceState, ReviewPlan,
+    ServiceInstance,
     fake::{Behaviour, FakeInstance, ok},
 };
 use quorate_client::{Endpoint, Url};
 use quorate_ledger::{Log, MemoryDisk, Owner};
 use quorate_proof::{Coverage, Entry, EntryKind, with_defaults};
 use quorate_types::{
-    Chain, Digest, Epoch, Exchange, Index, LogItem, ReplicaId, Request, Salt, UnixMillis,
+    Chain, Digest, Epoch, Exchange, Index, LogItem, ReplicaId, Request, Response, Salt, UnixMillis,
 };
-use std::cell::Cell;
-use std::sync::{
-    Mutex,
-    atomic::{AtomicU32, Ordering::SeqCst},
+use std::{
+    cell::Cell,
+    sync::{
+        Mutex,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
 };
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 

@@ -4,7 +4,7 @@ use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules,
     agreed::{AgreedValues, read_program_secret, save_program_secret},
-    program::{NoticeBoard, ProgramPlan, Readiness, SandboxExceptions, versions::ProgramVersions},
+    program::{NoticeBoard, ProgramPlan, Readiness, SandboxExceptions, states::KeptStates},
 };
 use quorate_proof::{ChainRules, Coverage};
 use quorate_types::{Digest, Request, Salt, UnixMillis};
@@ -90,8 +90,8 @@ impl Site {
         self.path("keys")
     }
 
-    pub(crate) fn versions(&self) -> ProgramVersions {
-        ProgramVersions::beside(&self.plan().home)
+    pub(crate) fn versions(&self) -> KeptStates {
+        KeptStates::beside(&self.plan().home)
     }
 
     /// Stores a version, as a deployment does.

@@ -18,7 +18,7 @@ use crate::{
     tasks::Tasks,
 };
 use quorate_gateway::{codes, wait_for_response};
-use quorate_host::{ResetMethod, agreed::read_program_secret, program::versions::ProgramVersions};
+use quorate_host::{ResetMethod, agreed::read_program_secret, program::states::KeptStates};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_rollup::base::{
     server::{BaseServer, CHECKPOINT_PART_BYTES, ServerEffect, ServerInput, Work},
@@ -67,7 +67,7 @@ pub(crate) fn start(
     fatal.spawn("sequencers", move || server.run(&events)).map(drop)
 }
 
-async fn list_states(versions: ProgramVersions, feed: ServerFeed) {
+async fn list_states(versions: KeptStates, feed: ServerFeed) {
     loop {
         let versions = versions.clone();
         if let Ok(states) = blocking(move || versions.states()).await {
@@ -199,10 +199,10 @@ impl Node {
     }
 
     /// Returns the store of the service's program, if the replica runs one.
-    fn program_versions(&self) -> Option<ProgramVersions> {
+    fn program_versions(&self) -> Option<KeptStates> {
         let ResetMethod::Program(plan) = self.config.instance()?.reset.as_ref()? else {
             return None;
         };
-        Some(ProgramVersions::beside(&plan.home))
+        Some(KeptStates::beside(&plan.home))
     }
 }

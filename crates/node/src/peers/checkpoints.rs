@@ -3,7 +3,7 @@
 
 use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
-use quorate_host::{Compared, DEPLOY_MISSING, InstanceState, program::versions::ProgramVersions};
+use quorate_host::{Compared, DEPLOY_MISSING, InstanceState, program::states::KeptStates};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
     CheckpointSync, FetchEffect, InstanceProgress, MissingVersion, PART_BYTES, PERIOD_MS,
@@ -32,7 +32,7 @@ const HASH_WAIT: Duration = Duration::from_millis(250);
 
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
-    versions: ProgramVersions,
+    versions: KeptStates,
     me: ReplicaId,
     committee: Committee,
     configured_interval: Option<u64>,
@@ -47,7 +47,7 @@ impl Checkpoints {
     /// state before it knows that the program has checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let (plan, has_layer2) = (config.program()?, !config.layer2().is_empty());
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = KeptStates::beside(&plan.home);
         Some(Self::new(
             versions,
             config.me(),
@@ -58,7 +58,7 @@ impl Checkpoints {
     }
 
     fn new(
-        versions: ProgramVersions,
+        versions: KeptStates,
         me: ReplicaId,
         committee: Committee,
         configured_interval: Option<u64>,
@@ -78,7 +78,7 @@ impl Checkpoints {
         })
     }
 
-    /// As [`ProgramVersions::stated_interval`].
+    /// As [`KeptStates::stated_interval`].
     pub(crate) fn interval(&self) -> Option<u64> {
         self.versions.stated_interval(self.configured_interval)
     }
@@ -333,9 +333,9 @@ impl SyncDriver {
 
     async fn adopt(&mut self, state: PackedState, sender: Option<ReplicaId>) -> bool {
         let adopt = if self.sync.overrules(&state) {
-            ProgramVersions::replace_with_fetched
+            KeptStates::replace_with_fetched
         } else {
-            ProgramVersions::adopt_fetched
+            KeptStates::adopt_fetched
         };
         let is_adopted = self.in_background(move |versions| adopt(versions, &state)).await;
         match is_adopted {
@@ -356,7 +356,7 @@ impl SyncDriver {
     /// Runs file operations outside the task that handles frames.
     async fn in_background<T: Send + 'static, E: Display + Send + 'static>(
         &self,
-        work: impl FnOnce(&ProgramVersions) -> Result<T, E> + Send + 'static,
+        work: impl FnOnce(&KeptStates) -> Result<T, E> + Send + 'static,
     ) -> Option<T> {
         let versions = self.checkpoints.versions.clone();
         // The previous epoch's last operation may still be running.

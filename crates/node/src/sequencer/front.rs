@@ -16,7 +16,10 @@ use quorate_gateway::{
     Audience, NewVersion, Sequencer, SequencerOperations, SequencerPage, SequencerResponse,
     StagedVersion, codes,
 };
-use quorate_host::{DiskMargin, program::versions::ProgramVersions};
+use quorate_host::{
+    DiskMargin,
+    program::{self, states::KeptStates, versions::ProgramVersions},
+};
 use quorate_proof::{Policy, PolicyChain};
 use quorate_rollup::{
     record::RequestId,
@@ -51,7 +54,7 @@ pub(super) struct FrontParts {
     /// The key with which the operator signs its requests.
     pub(super) seal: SecretKey,
     /// The store of the service's program, if it is one.
-    pub(super) versions: Option<ProgramVersions>,
+    pub(super) versions: Option<KeptStates>,
     pub(super) disk_margin: DiskMargin,
     pub(super) disk_use: DiskUse,
     /// Shares its verdicts with the sequencer's executor.
@@ -116,7 +119,7 @@ impl Front {
         let mut report = report::status(&self.name, origin, epoch, self.replicas().n(), &status);
         if let Some((versions, instance)) = self.versions.as_ref().zip(report.instance.as_mut()) {
             let version = status.sequencer.instance.and_then(|it| it.version);
-            let rules = instance.rules.insert(versions.status(version, audience));
+            let rules = instance.rules.insert(program::report::status(versions, version, audience));
             let names_paths = audience != Audience::Public;
             rules.warnings.extend(versions.system_changes(version).warning(names_paths));
             rules.warnings.extend(self.disk_margin.warning());
@@ -179,7 +182,8 @@ impl SequencerOperations for Front {
         // This is the version that runs, or the one that the log names and the sequencer lacks.
         let required = self.status().await?.sequencer.instance.and_then(|it| it.version);
         let (version, is_new) =
-            deploy::store(versions, new, required.into_iter().collect()).await?;
+            deploy::store(ProgramVersions::clone(&versions), new, required.into_iter().collect())
+                .await?;
         let is_running = required == Some(version);
         Ok(StagedVersion {
             version: version.to_string(),

@@ -25,7 +25,10 @@ use quorate_config::{
     Config,
     data::{DataFolder, RESTORE_LABEL},
 };
-use quorate_host::program::{FilesError, states::StateFile, versions::ProgramVersions};
+use quorate_host::program::{
+    FilesError,
+    states::{KeptStates, StateFile},
+};
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
@@ -270,7 +273,7 @@ fn copy_log<S: Disk, T: Disk>(
 pub fn restore<S: Disk>(
     config: &Config,
     from: &Folders<S>,
-    versions: &ProgramVersions,
+    versions: &KeptStates,
     state: Option<&StateFile>,
 ) -> Result<Copied, BackupError> {
     // The lock is held until the end, so that nobody starts the replica meanwhile.
@@ -376,8 +379,8 @@ fn append_recovery(
 }
 
 /// Returns the store of a program's versions in a data folder or a backup.
-pub fn versions_in(folder: &Path) -> ProgramVersions {
-    ProgramVersions::beside(&folder.join("program"))
+pub fn versions_in(folder: &Path) -> KeptStates {
+    KeptStates::beside(&folder.join("program"))
 }
 
 /// Refuses a folder that is not empty.

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::error::RunError;
 use quorate_config::{SequencerConfig, data::RESTORE_LABEL};
-use quorate_host::program::versions::{CopiedVersions, ProgramVersions};
+use quorate_host::program::states::{CopiedVersions, KeptStates};
 use quorate_ledger::{
     DiskError, FileDisk, LoadedSnapshot, Owner, SnapshotError, SnapshotWarning, Snapshots,
 };
@@ -101,15 +101,15 @@ fn unwritable(folder: &Path) -> impl Fn(io::Error) -> DiskError {
     move |error| DiskError::from_io("write", &folder.display().to_string(), error)
 }
 
-fn own_store(config: &SequencerConfig) -> Option<ProgramVersions> {
-    config.program.as_ref().map(|program| ProgramVersions::beside(&program.plan.home))
+fn own_store(config: &SequencerConfig) -> Option<KeptStates> {
+    config.program.as_ref().map(|program| KeptStates::beside(&program.plan.home))
 }
 
-fn store_in(folder: &Path) -> ProgramVersions {
-    ProgramVersions::beside(&folder.join("program"))
+fn store_in(folder: &Path) -> KeptStates {
+    KeptStates::beside(&folder.join("program"))
 }
 
-fn copy_store(from: &ProgramVersions, to: &ProgramVersions) -> Result<CopiedVersions, RunError> {
+fn copy_store(from: &KeptStates, to: &KeptStates) -> Result<CopiedVersions, RunError> {
     from.copy_to(to).map_err(|error| RunError::new(error.code(), error))
 }
 

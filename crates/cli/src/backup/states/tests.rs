@@ -4,8 +4,8 @@ use quorate_crypto::ReplicaKeys;
 use quorate_replica::checkpoints::signatures::{StateSignatures, statement};
 use std::{fs, path::PathBuf};
 
-fn backed_up(home: &Path, text: &str) -> ProgramVersions {
-    let replica = ProgramVersions::kept_for_test(&home.join("replica/program"), 9, text);
+fn backed_up(home: &Path, text: &str) -> KeptStates {
+    let replica = KeptStates::kept_for_test(&home.join("replica/program"), 9, text);
     let store = versions_in(home);
     store.put_state(&replica.open_states()[0]).unwrap();
     store

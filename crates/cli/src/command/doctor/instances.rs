@@ -21,8 +21,7 @@ use quorate_host::{
     CallRules, ServiceInstance,
     agreed::{AgreedValues, ProgramSecret, read_program_secret, save_program_secret},
     program::{
-        Mechanism, Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions,
-        states::parse_digest,
+        Mechanism, Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions, parse_digest,
     },
 };
 use quorate_proof::Coverage;

@@ -1,7 +1,7 @@
 //! A split or a recovery clones a running program, with the random bytes that it has in memory.
 
 use crate::config::Config;
-use quorate_host::program::versions::ProgramVersions;
+use quorate_host::program::states::KeptStates;
 
 /// Layer 2 switches by positions, which no epoch names.
 pub(super) fn is_possible(config: &Config) -> bool {
@@ -15,7 +15,7 @@ pub(super) fn is_set(after: &Config) -> bool {
 /// Warns of a split after which both halves may hand out the same tokens.
 pub(super) fn split_warning(config: &Config, halves: &[Config]) -> Option<String> {
     let plan = config.program()?;
-    let interval = ProgramVersions::beside(&plan.home)
+    let interval = KeptStates::beside(&plan.home)
         .stated_interval(plan.rules().checkpoint_entries.or(plan.checkpoint_entries));
     let cure = if !halves.iter().all(is_set) {
         "the proposal does not restart it, so propose again from an upgraded replica that runs it"

@@ -3,7 +3,7 @@
 //! A sparse file can be far longer than its disk. From edition 3 on, copies keep its holes, and the
 //! tracer hides them. An older program can see them, so they are filled wherever that fits.
 
-use crate::status::full_disk::Room;
+use super::room::Room;
 use rustix::{
     fs::{FallocateFlags, SeekFrom, fallocate, ioctl_ficlone, seek},
     io::Errno,

@@ -3,7 +3,7 @@
 //! Caches and PID files differ between replicas. Before edition 3, every entry named `*.pid` counts
 //! as a PID file, even a client's upload. From then on, only a file that holds one number does.
 
-use crate::program::{states::packed::ROOTS, versions::PYTHON_CACHE};
+use super::{PYTHON_CACHE, ROOTS};
 use quorate_system::files::short;
 use std::{
     ffi::OsStr,

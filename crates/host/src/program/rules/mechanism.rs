@@ -1,13 +1,7 @@
 //! The mechanisms that give all instances of a program equal surroundings.
 
-use crate::program::{KernelFeatures, Preamble, ProgramError, sandbox::Probe};
-use quorate_system::locked;
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    sync::Mutex,
-};
+use std::collections::BTreeSet;
 
 /// The port on which every traced program believes that it listens.
 pub(crate) const AGREED_PORT: u16 = 40_000;
@@ -68,41 +62,6 @@ impl Mechanism {
     pub(crate) fn combinations() -> impl Iterator<Item = BTreeSet<Self>> {
         let chosen = |bits: u8| Self::ALL.into_iter().filter(move |it| bits >> *it as u8 & 1 == 1);
         (0..1 << Self::ALL.len()).map(move |bits| chosen(bits).collect())
-    }
-
-    /// Checks that this machine offers the mechanism. The first call takes a few milliseconds.
-    pub fn check(self) -> Result<(), ProgramError> {
-        self.check_in(Preamble::NEWEST.edition)
-    }
-
-    /// Like [`Self::check`], for a version of any edition.
-    pub fn check_in(self, edition: u8) -> Result<(), ProgramError> {
-        static REFUSALS: Mutex<BTreeMap<(Mechanism, bool), Option<String>>> =
-            Mutex::new(BTreeMap::new());
-        let maps_user = self == Self::Namespaces && edition >= 2;
-        let mut refusals = locked(&REFUSALS);
-        let refusal = match refusals.get(&(self, maps_user)) {
-            Some(known) => known.clone(),
-            None => self.probe(maps_user).map_err(|error| ProgramError::Start {
-                command: format!("a probe of {}", self.name()),
-                reason: error.to_string(),
-            })?,
-        };
-        refusals.insert((self, maps_user), refusal.clone());
-        refusal.map_or(Ok(()), |reason| Err(ProgramError::Missing { mechanism: self, reason }))
-    }
-
-    /// Returns why the system refuses the mechanism, if it does.
-    fn probe(self, maps_user: bool) -> io::Result<Option<String>> {
-        let probe = match (self, KernelFeatures::get()?.why_no_mounts()) {
-            (Self::Trace | Self::Java | Self::Go, _) => Probe::Trace,
-            (Self::Namespaces, Some(reason)) => return Ok(Some(reason.to_owned())),
-            (Self::Namespaces, None) => Probe::EqualNamespaces { maps_user },
-            (Self::FixedAddresses, _) => Probe::FixedAddresses,
-            (Self::Offline, _) if KernelFeatures::get()?.limits_ports() => return Ok(None),
-            (Self::Offline, _) => return Ok(Some("Landlock cannot limit ports".to_owned())),
-        };
-        Ok(probe.run_in_child()?.err())
     }
 
     /// Returns what a program loses without the mechanism.

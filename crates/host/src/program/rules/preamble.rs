@@ -11,13 +11,15 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
+use super::mechanism::AGREED_PORT;
 use crate::{
-    BodyRule,
-    program::{AGREED_PORT, ImageRules, Mechanism, ProgramError, RootId, states::parse_digest},
+    BodyRule, BodyRules,
+    program::{ImageRules, Mechanism},
+    text::parse_digest,
 };
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 use thiserror::Error;
 
 const NAME: &str = "quorate-agree/";
@@ -113,12 +115,6 @@ impl Preamble {
     #[must_use]
     pub fn root_hash(&self) -> Option<Digest> {
         parse_digest(self.root.as_ref()?)
-    }
-
-    /// Returns the name of the version's root.
-    #[must_use]
-    pub fn root_id(&self) -> Option<RootId> {
-        self.root_hash().map(if self.image.is_some() { RootId::Image } else { RootId::Flat })
     }
 
     /// Returns the hash of the version's variables.
@@ -240,12 +236,6 @@ impl Preamble {
         Ok(())
     }
 
-    /// Checks that this machine offers all mechanisms, and enough descriptors.
-    pub fn check_machine(&self) -> Result<(), ProgramError> {
-        self.check_descriptors()?;
-        self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_in(self.edition))
-    }
-
     /// Sets the program's own ports, in the one form in which they are stored.
     #[must_use]
     pub fn with_own_ports(self, ports: BTreeSet<u16>) -> Self {
@@ -291,6 +281,22 @@ impl Preamble {
         }
     }
 }
+
+/// What a version of the program removes from its responses.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ResponseRules {
+    pub(crate) body: BodyRules,
+    pub(crate) volatile: Arc<BTreeSet<String>>,
+}
+
+impl ResponseRules {
+    pub(crate) fn of(rules: &Preamble) -> Result<Self, String> {
+        let body = BodyRules::new(rules.replace.as_deref().unwrap_or_default())?;
+        Ok(Self { body, volatile: Arc::new(rules.volatile.clone().unwrap_or_default()) })
+    }
+}
+
+pub(crate) const AGREED_DESCRIPTORS: u64 = 16_384;
 
 #[cfg(test)]
 mod tests {

@@ -8,8 +8,8 @@ mod needs;
 #[cfg(test)]
 mod tests;
 
-use super::{Author, SHARED, Sandbox};
-use crate::program::{rules::user::USER_FILES, versions::linked};
+use super::{SHARED, Sandbox};
+use crate::program::{Author, rules::user::USER_FILES, versions::linked};
 use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -1,11 +1,9 @@
 //! The limit on open files that every program has, from edition 3 on. Operators' own limits differ,
 //! and a program that reaches its limit answers differently.
 
-use crate::program::{Preamble, ProgramError};
+use crate::program::{Preamble, ProgramError, rules::preamble::AGREED_DESCRIPTORS};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
-
-pub(crate) const AGREED_DESCRIPTORS: u64 = 16_384;
 
 impl Preamble {
     /// Returns the program's limit, unless it inherits one.

@@ -5,10 +5,11 @@
 //! also restricts the program in its own folder.
 
 use super::{
-    super::descendants::{group_of, parent_of, stat_word},
-    Allowance, KernelFeatures, SandboxExceptions,
+    super::descendants::{group_of, stat_word},
+    KernelFeatures,
     kernel::{ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
+use crate::program::{Allowance, SandboxExceptions, parent_of};
 use libc::{EAFNOSUPPORT, ENOSYS, EOPNOTSUPP, EPERM, EPROTONOSUPPORT, c_long};
 use rustix::process::{Pid, getpid, getppid, getuid};
 use seccompiler::{

@@ -14,10 +14,10 @@
 use super::{
     Probe, Sandbox, descriptors, launch,
     stop::Stopped,
-    supervisor::{self, Ended, StopRules, TracedProgram, supervise},
+    supervisor::{self, Ended, StopRules, supervise},
 };
 use crate::program::{
-    GUARD_COMMAND, THIS_BINARY, clock_file, preload, tracer, versions::image::ImageCommand,
+    clock_file, messages::TracedProgram, preload, tracer, versions::image::ImageCommand,
 };
 use nix::sys::personality::{self, Persona};
 use rustix::{
@@ -208,3 +208,9 @@ fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
 fn print(text: &str) {
     let _ = writeln!(io::stdout().lock(), "{text}");
 }
+
+/// The running binary, even if its file has been replaced.
+const THIS_BINARY: &str = "/proc/self/exe";
+
+/// The hidden command of the binary that runs [`run_program`].
+pub const GUARD_COMMAND: &str = "run-program";

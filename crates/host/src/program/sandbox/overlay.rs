@@ -10,7 +10,8 @@ use super::{
     mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
 };
 use crate::program::{
-    AGREED_HOME, files,
+    files,
+    rules::mechanism::AGREED_HOME,
     versions::{image::Volume, root::Lookup as _},
 };
 use rustix::{

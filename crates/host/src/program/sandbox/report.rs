@@ -1,10 +1,11 @@
 //! Reports what the sandbox enforces on this system, and what it does not.
 
 use super::{
-    KernelFeatures, SandboxExceptions,
+    KernelFeatures,
     filter::Fallbacks,
     kernel::{ABI_PORTS, ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
+use crate::program::SandboxExceptions;
 use quorate_gateway::{SandboxGap, SandboxStatus};
 use std::{io, sync::Once};
 use tracing::warn;
@@ -116,7 +117,8 @@ const NO_LANDLOCK: &str = "the program is not confined; needs Linux 5.13 with La
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Allowance, *};
+    use super::*;
+    use crate::program::Allowance;
 
     fn gaps(landlock: u8, mounts: bool, seccomp: bool, allow: &[Allowance]) -> String {
         let no_mounts = (!mounts).then(String::new);

@@ -1,6 +1,7 @@
 //! Finds where the links among a member's keys and data lead. Their targets hold its secrets too.
 
 use super::access::{LINKS_MAX, resolve};
+use crate::program::SecretFolders;
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -9,15 +10,6 @@ use std::{
 
 /// The maximum number of entries that are searched below the key folders.
 const ENTRIES_MAX: usize = 20_000;
-
-/// The closed folders in which operators may place links to other disks, or to a store of secrets.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct SecretFolders {
-    /// Every link below these counts.
-    pub keys: Vec<PathBuf>,
-    /// Only links directly in these count, because a program controls deeper ones.
-    pub data: Vec<PathBuf>,
-}
 
 impl SecretFolders {
     /// Returns the paths to close for a program whose private folder is `home`.

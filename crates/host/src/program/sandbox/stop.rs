@@ -4,7 +4,10 @@
 //! ends as `SIGTERM` or an image's own signal asks. Earlier zombies do not count, and neither do
 //! children that their own parent reaps: the workers of healthy servers often exit with errors.
 
-use crate::program::descendants::{group_of, parent_of, process_tree, stat_word};
+use crate::program::{
+    descendants::{group_of, has_signal, process_tree, stat_word},
+    parent_of,
+};
 use libc::{SIGINT, SIGKILL, SIGTERM};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use std::{
@@ -115,13 +118,6 @@ fn dies_of_sigterm(id: i32) -> bool {
     ["SigCgt:", "SigIgn:", "SigBlk:"]
         .iter()
         .all(|label| has_signal(&status, label, SIGTERM) == Some(false))
-}
-
-/// Whether the set with this label in a process's `status` file has a signal.
-pub(crate) fn has_signal(status: &[u8], label: &str, signal: i32) -> Option<bool> {
-    let status = String::from_utf8_lossy(status);
-    let mask = status.lines().find_map(|line| line.strip_prefix(label))?;
-    Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 << (signal - 1) != 0)
 }
 
 /// A process whose first thread has exited is shown as a zombie too, so its threads are counted.

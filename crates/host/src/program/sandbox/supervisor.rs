@@ -3,8 +3,12 @@
 //! It starts no thread, because a process cannot do that after it has created a PID namespace.
 
 use super::stop::{self, ExitCheck};
-use crate::program::{descendants, tracer::Tracer};
-use borsh::{BorshDeserialize, BorshSerialize};
+use crate::program::{
+    descendants,
+    messages::{GuardMessage, MESSAGE_BYTES, TracedProgram},
+    tracer::Tracer,
+};
+use borsh::BorshDeserialize;
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::{
@@ -12,18 +16,15 @@ use nix::{
         signalfd::{SfdFlags, SignalFd},
     },
 };
-use quorate_types::{Digest, UnixMillis};
 use rustix::{
     io::{Errno, ioctl_fionbio, read},
     process::{Pid, Signal, WaitOptions, kill_current_process_group, kill_process, wait},
 };
-use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, Write as _, stdin},
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
-    path::PathBuf,
     process::{Child, Command, ExitStatus},
     time::{Duration, Instant},
 };
@@ -38,9 +39,6 @@ const BUSY_PERIOD: Duration = Duration::from_millis(10);
 /// How many stops are handled before signals and deadlines get their turn.
 const STOPS_MAX: usize = 1_000;
 
-/// Every message has this length, and is written at once. So no read splits one.
-const MESSAGE_BYTES: usize = 48;
-
 /// How a supervised command ended.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Ended {
@@ -50,55 +48,6 @@ pub(crate) enum Ended {
     /// Likewise, but one of them had this error.
     Failed(ExitStatus),
     Killed,
-}
-
-/// What the tracer has to know about a program. `ps` shows it.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct TracedProgram {
-    /// The port on which it really listens.
-    pub(crate) port: u16,
-    /// The port on which it believes that it does.
-    pub(crate) seen_port: u16,
-    /// The real ports for its other listeners, and the seen ports that get one from the start.
-    pub(crate) spare_ports: Vec<u16>,
-    pub(crate) own_ports: BTreeSet<u16>,
-    pub(crate) gate_port: Option<u16>,
-    pub(crate) edits_go: bool,
-    pub(crate) clock_file: Option<PathBuf>,
-    /// Where to report the machine's files that it uses.
-    pub(crate) opened: Option<PathBuf>,
-    /// The folders that it may write to, as it sees them, with names that are equal everywhere.
-    pub(crate) folders: Vec<(PathBuf, String)>,
-    /// Whether the files of its root get equal attributes too.
-    pub(crate) names_root: bool,
-    /// The edition of its version.
-    pub(crate) edition: u8,
-}
-
-/// A message on the pipe to the guard or to init.
-#[derive(BorshDeserialize, BorshSerialize, Clone, Copy)]
-pub(crate) enum GuardMessage {
-    /// A traced program may start, with this secret for its randomness.
-    Start(Option<[u8; 32]>),
-    /// A request with this seed and time begins.
-    Begin(Digest, UnixMillis),
-    /// Reads begin that the log does not hold. They leave no trace in later values.
-    BeginReads(Digest, UnixMillis),
-    /// Time and randomness are real until the next request.
-    End,
-    /// Once the pipe closes, the program gets this long to exit.
-    Save { grace_ms: u64 },
-    /// Whether the following requests are executed for the first time. At first they are not.
-    Live(bool),
-}
-
-impl GuardMessage {
-    pub(crate) fn encode(self) -> [u8; MESSAGE_BYTES] {
-        let mut bytes = [0; MESSAGE_BYTES];
-        // The longest message has 41 bytes.
-        let _ = borsh::to_writer(&mut bytes[..], &self);
-        bytes
-    }
 }
 
 /// Waits until the parent traces this process.

@@ -1,18 +1,19 @@
 //! Moves packed states into a backup and out of one, with the signatures that prove them.
 
 use super::{
-    FETCH_FILE, PackedState, has_hash, open_bytes,
+    FETCH_FILE, KEPT_PREFIX, KeptStates, PackedState, has_hash, open_bytes,
     packed::{StateBytes, hash_packed, read_head},
 };
 use crate::program::{
     FilesError,
-    versions::{ProgramVersions, remove},
+    files::entries::{copy_all, remove},
 };
 use quorate_replica::checkpoints::signatures::StateSignatures;
-use quorate_system::files::{make_folder, write};
+use quorate_rollup::units::Position;
+use quorate_system::files::{ignore_not_found, make_folder, write};
 use quorate_types::{Digest, UnixMillis, Wire as _};
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read as _},
     path::{Path, PathBuf},
 };
@@ -22,6 +23,18 @@ const SIGNATURES_BYTES_MAX: usize = 1 << 17;
 
 /// How many of the newest states are opened although they have no signatures.
 const UNSIGNED_MAX: usize = 2;
+
+/// How often the kept state is copied while newer ones replace it.
+const ATTEMPTS_MAX: u32 = 20;
+
+/// The contents of a copied store.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct CopiedVersions {
+    /// The number of versions.
+    pub versions: usize,
+    /// The position at which the kept files end, if there are any.
+    pub kept: Option<Position>,
+}
 
 /// A packed state that stays readable, even if its replica removes it.
 #[derive(Debug)]
@@ -62,7 +75,42 @@ impl StateFile {
     }
 }
 
-impl ProgramVersions {
+impl KeptStates {
+    /// Copies the newest kept state and all versions into a store that does not exist yet.
+    ///
+    /// # Errors
+    /// [`FilesError`], also if a version no longer has its hash.
+    pub fn copy_to(&self, to: &Self) -> Result<CopiedVersions, FilesError> {
+        // Listing treats a folder that cannot be read as an empty one.
+        ignore_not_found(fs::read_dir(self.path()).map(drop))
+            .map_err(FilesError::at(self.path()))?;
+        make_folder(to.path()).map_err(FilesError::at(to.path()))?;
+        // The versions come second, so that they include those that the kept state names.
+        let kept = self.copy_kept(to)?;
+        self.copy_first_to(to)?;
+        Ok(CopiedVersions { versions: self.copy_versions_to(to)?, kept })
+    }
+
+    /// A state changes or is removed only with a newer manifest. So a copy is consistent if the
+    /// newest manifest stayed the same.
+    fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let newest = self.newest();
+            let Some((manifest, folder)) = &newest else { return Ok(None) };
+            let copy = to.path().join(format!("{KEPT_PREFIX}{}", manifest.next));
+            let copied = copy_all(folder, &copy);
+            if self.newest() == newest {
+                return copied
+                    .map(|()| Some(Position(manifest.next.0)))
+                    .map_err(FilesError::at(folder));
+            }
+            remove(&copy)?;
+        }
+        let reason = "checkpoints replace the kept files faster than they can be copied; try again \
+                      under less load";
+        Err(FilesError::at(self.path())(io::Error::other(reason)))
+    }
+
     pub(super) fn signatures_path(&self, state: &PackedState) -> PathBuf {
         self.path().join(format!("signed-{}-{}", state.next, state.digest))
     }
@@ -87,11 +135,6 @@ impl ProgramVersions {
         write(&path, signatures.to_wire()).map_err(FilesError::at(&path))
     }
 
-    /// Whether the program has passed a checkpoint or a deployment.
-    pub fn has_kept_state(&self) -> bool {
-        self.newest().is_some()
-    }
-
     /// Opens the newest packed states, and those with signatures.
     pub fn open_states(&self) -> Vec<OpenState> {
         let mut open = Vec::new();
@@ -110,8 +153,7 @@ impl ProgramVersions {
     /// the new folder `scratch`, and removes that again.
     pub fn open_unpacked(&self, scratch: &Path) -> Result<Option<OpenState>, FilesError> {
         make_folder(scratch).map_err(FilesError::at(scratch))?;
-        let store = Self(scratch.to_owned());
-        let packed = self.pack_newest_into(&store);
+        let packed = self.pack_newest_into(scratch);
         let signatures = StateSignatures::default();
         Ok(remove(scratch).and(packed)?.map(|(state, bytes)| OpenState {
             state,

@@ -1,13 +1,17 @@
 //! Compares the kept state with its stored hash. Bit rot keeps a file's stamp, so every file is
 //! read.
 
-use super::{PackedState, folder::INDEX_FILE, has_hash, packed::pack};
+use super::{
+    COMMITTING, KeptStates, PackedState,
+    folder::INDEX_FILE,
+    has_hash,
+    packed::pack,
+    switch::{Manifest, read_manifest},
+};
 use crate::program::{
     FilesError,
-    versions::{
-        COMMITTING, Manifest, ProgramVersions, STATE_DAMAGED, hash_file, read_manifest, remove,
-        shows_damage,
-    },
+    files::entries::{hash_file, remove},
+    versions::{STATE_DAMAGED, shows_damage},
 };
 use quorate_system::locked;
 use std::{
@@ -15,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-impl ProgramVersions {
+impl KeptStates {
     /// Goes back to the newest state that is not known to be damaged. Returns whether any was.
     pub(crate) fn set_damaged_states_aside(&self) -> Result<bool, FilesError> {
         let _committing = locked(&COMMITTING);

@@ -4,11 +4,14 @@
 //! code, but not initial data. SQLite may have written only `shop.db-wal`, and a folder of uploads
 //! may have got new files beside the initial ones.
 
-use super::folder::FolderIndex;
+use super::{KeptStates, folder::FolderIndex, served::ServedFiles};
 use crate::program::{
-    FilesError, ServedFiles,
-    files::{self, local::may_be_local},
-    versions::{ProgramVersions, is_same, list_files},
+    FilesError,
+    files::{
+        self,
+        entries::{is_same, list_files},
+        local::may_be_local,
+    },
 };
 use quorate_gateway::RemovedFiles;
 use quorate_types::Digest;
@@ -132,7 +135,7 @@ fn list_present(work: &Path) -> BTreeSet<Vec<u8>> {
     found
 }
 
-impl ProgramVersions {
+impl KeptStates {
     /// Returns what the version `new` would drop of the program in `home`, which runs `running`.
     pub fn dropped_by(
         &self,
@@ -169,7 +172,7 @@ mod tests {
     use super::*;
     use crate::program::{
         Preamble,
-        versions::{NextState, tests::Fixture},
+        states::{NextState, tests::Fixture},
     };
     use quorate_types::{Index, UnixMillis};
     use std::fs;

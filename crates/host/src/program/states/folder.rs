@@ -13,15 +13,13 @@ mod tests;
 pub(crate) use install::normalise;
 
 use super::{
-    packed::{PATH_BYTES_MAX, ROOTS, is_below_roots},
+    packed::{PATH_BYTES_MAX, is_below_roots},
     stamps::{ContentIds, HashCache},
 };
-use crate::program::{
-    files::{
-        self,
-        local::{has_pid_name, is_local_name, is_pid_file},
-    },
-    versions::is_same,
+use crate::program::files::{
+    self, ROOTS,
+    entries::is_same,
+    local::{has_pid_name, is_local_name, is_pid_file},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;

@@ -1,12 +1,15 @@
 //! Hashes a kept state with the known hashes of its unchanged files, and checks some of those.
 
 use super::{
+    KeptStates,
     packed::pack,
     stamps::{ContentIds, HashCache},
+    switch::Manifest,
 };
 use crate::program::{
-    files,
-    versions::{Manifest, ProgramVersions, STATE_DAMAGED, hash_file},
+    FilesError,
+    files::{self, entries::hash_file},
+    versions::STATE_DAMAGED,
 };
 use quorate_system::files::{ignore_not_found, short, sync_parent};
 use quorate_types::Digest;
@@ -15,7 +18,7 @@ use tracing::warn;
 
 const HASHES_FILE: &str = "file-hashes";
 
-impl ProgramVersions {
+impl KeptStates {
     /// Returns a state's hash and layout. Unless this process owns the store, it reads every file
     /// and changes nothing.
     pub(super) fn hash_folder(
@@ -41,8 +44,16 @@ impl ProgramVersions {
         Ok(packed)
     }
 
+    /// Makes the next start of a version unpack its root again, and compare every file that it
+    /// reuses.
+    pub(crate) fn drop_copies(&self, version: &Digest) -> Result<(), FilesError> {
+        self.forget_stamps()
+            .map_err(FilesError::at(self.path()))
+            .and_then(|()| self.drop_root(version))
+    }
+
     /// Forgets which files are copies of each other, and their hashes.
-    pub(in crate::program) fn forget_stamps(&self) -> io::Result<()> {
+    pub(super) fn forget_stamps(&self) -> io::Result<()> {
         let homes = ["program", "read-program"].map(|name| self.path().with_file_name(name));
         let folders = self.all_kept().chain(homes).chain([files::spare(self.path())]);
         let tables = folders.map(|other| files::stamps(&other));

@@ -26,14 +26,16 @@ pub(crate) use layout::{Layout, StateBytes};
 use super::{
     folder::{FolderIndex, INDEX_FILE, TIMES_FILE},
     kept_layer,
+    switch::Manifest,
 };
 use crate::program::{
     FilesError,
     files::{
+        ROOTS,
         copying::{Holes, write_sparsely},
+        entries::{hash_entry, is_same},
         local::may_be_local,
     },
-    versions::{Manifest, hash_entry, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use layout::{Piece, copy_exactly};
@@ -62,9 +64,6 @@ pub(crate) const BY_FILE_MARK: &str = "hashed-by-file";
 
 /// The maximum length of a path. Releases up to 0.6.0 could neither keep nor read more than 4,096.
 pub(crate) const PATH_BYTES_MAX: usize = 64 << 10;
-
-/// The folders of a program that belong to its state.
-pub(crate) const ROOTS: [&str; 2] = ["work", "home"];
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 enum EntryKind {
@@ -336,7 +335,7 @@ impl Write for Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::versions::hash_file;
+    use crate::program::files::entries::hash_file;
     use quorate_types::{Index, UnixMillis};
 
     fn manifest() -> Manifest {

@@ -3,18 +3,19 @@
 //! The contradicted files stay beside the program's folder. While they do, nothing else is
 //! replaced, because members with different releases of a library such as SQLite may always differ.
 
-use super::PackedState;
-use crate::program::{
-    FilesError, ServedFiles, files,
-    versions::{Manifest, ProgramVersions, read_manifest},
+use super::{
+    KeptStates, PackedState,
+    served::ServedFiles,
+    switch::{Manifest, read_manifest},
 };
+use crate::program::{FilesError, files};
 use quorate_gateway::ProgramWarning;
 use quorate_system::files::rename;
 use quorate_types::Index;
 use std::{fs, io};
 use tracing::warn;
 
-impl ProgramVersions {
+impl KeptStates {
     fn served(&self) -> ServedFiles {
         ServedFiles::of(&self.path().with_file_name("program"))
     }
@@ -81,7 +82,7 @@ mod tests {
         super::tests::{checkpoint, fetch, kept, replica},
         *,
     };
-    use crate::program::versions::NextState;
+    use crate::program::states::NextState;
     use quorate_types::UnixMillis;
 
     #[test]

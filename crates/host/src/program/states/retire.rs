@@ -3,11 +3,8 @@
 //! A folder is needed while it is the newest, while a state's layout names it, and while anybody
 //! reads it. Readers hold a lock, because a backup runs in another process.
 
-use super::kept_layer;
-use crate::program::{
-    FilesError, files,
-    versions::{ProgramVersions, read_manifest},
-};
+use super::{KeptStates, kept_layer, switch::read_manifest};
+use crate::program::{FilesError, files};
 use quorate_system::files::{ignore_not_found, rename};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
@@ -19,11 +16,11 @@ use std::{
 
 /// A lock on the folder of a kept state.
 #[derive(Debug)]
-pub(crate) struct FolderLock(File);
+pub(super) struct FolderLock(File);
 
 impl FolderLock {
     /// Keeps a committed folder from being retired.
-    pub(crate) fn shared(folder: &Path) -> io::Result<Self> {
+    pub(super) fn shared(folder: &Path) -> io::Result<Self> {
         let lock = Self(File::open(folder)?);
         lock.0.lock_shared()?;
         if !lock.is_on(folder) || read_manifest(folder).is_none() {
@@ -44,6 +41,10 @@ impl FolderLock {
     }
 }
 
+pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, FilesError> {
+    FolderLock::shared(folder).map_err(FilesError::at(folder))
+}
+
 impl Drop for FolderLock {
     fn drop(&mut self) {
         // Closing is not enough while a starting child still shares the descriptor.
@@ -51,10 +52,10 @@ impl Drop for FolderLock {
     }
 }
 
-impl ProgramVersions {
+impl KeptStates {
     /// Like [`Self::retire_unused`], and removes the folders that were never committed. So no
     /// switch may be in progress.
-    pub(crate) fn remove_older_states(&self) -> Result<(), FilesError> {
+    pub(super) fn remove_older_states(&self) -> Result<(), FilesError> {
         // Without a committed state, such a folder may hold the only files of the program.
         if self.newest().is_none() {
             return Ok(());
@@ -69,12 +70,12 @@ impl ProgramVersions {
     }
 
     /// Removes a folder that does not count, and any layout that still names it.
-    pub(crate) fn remove_kept(&self, folder: &Path) -> Result<(), FilesError> {
+    pub(super) fn remove_kept(&self, folder: &Path) -> Result<(), FilesError> {
         let removed = self.forget_states_in(folder).and_then(|()| files::remove_written(folder));
         removed.map_err(FilesError::at(folder))
     }
 
-    pub(crate) fn retire_unused(&self) -> Result<(), FilesError> {
+    pub(super) fn retire_unused(&self) -> Result<(), FilesError> {
         let committed = |folder: std::path::PathBuf| Some((read_manifest(&folder)?.next, folder));
         let mut folders: Vec<_> = self.all_kept().filter_map(committed).collect();
         folders.sort();
@@ -101,7 +102,7 @@ impl ProgramVersions {
 
     /// Makes a program's disposable folders the spare, if a start can use one. Otherwise it removes
     /// them.
-    pub(crate) fn recycle(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn recycle(&self, folder: &Path) -> io::Result<()> {
         let moved = self.unfinished_folder()?;
         if self.has_kept_state() && fs::rename(folder, &moved).is_ok() {
             self.replace_spare(&moved)
@@ -111,7 +112,7 @@ impl ProgramVersions {
     }
 
     fn replace_spare(&self, folder: &Path) -> io::Result<()> {
-        let spare = files::spare(&self.0);
+        let spare = files::spare(self.path());
         if fs::rename(folder, &spare).is_err() {
             // If this fails too, the older spare stays.
             let _ = renameat_with(CWD, folder, CWD, &spare, RenameFlags::EXCHANGE);

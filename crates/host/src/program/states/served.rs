@@ -11,10 +11,10 @@
 //!
 //! No instance ever starts from these files. No quorum vouches for them, and they may be torn.
 
-use super::packed::ROOTS;
 use crate::program::{
-    FilesError, files,
-    versions::{ProgramVersions, sync_all},
+    FilesError,
+    files::{self, ROOTS, entries::sync_all},
+    states::KeptStates,
 };
 use quorate_system::files::{make_folder, rename, sync_parent, write};
 use quorate_types::Index;
@@ -76,7 +76,7 @@ impl ServedFiles {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             removed => removed.and_then(|()| sync_parent(&mark)).map_err(FilesError::at(&mark))?,
         }
-        if let Err(error) = ProgramVersions::beside(&self.home).recycle(&self.home.join(PREVIOUS)) {
+        if let Err(error) = KeptStates::beside(&self.home).recycle(&self.home.join(PREVIOUS)) {
             warn!(%error, code = "program-files", "the program's previous files were not deleted");
         }
         Ok(())

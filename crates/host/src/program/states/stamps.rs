@@ -7,7 +7,10 @@
 //! Stamps are not trusted after a reboot, which may have lost data and kept the `ctime`. Nor are
 //! they on other file systems: on tmpfs, a write through `mmap` can leave the `ctime` unchanged.
 
-use crate::program::versions::{hash_entry, hash_file};
+use crate::program::files::{
+    STAMPS_FILE,
+    entries::{hash_entry, hash_file},
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
 use quorate_types::Digest;
@@ -21,9 +24,6 @@ use std::{
     thread::sleep,
     time::Duration,
 };
-
-/// The file beside a `work` folder that holds each installed file's content id.
-pub(crate) const STAMPS_FILE: &str = "stamps";
 
 /// The magic numbers of ext4, XFS and Btrfs.
 const TRUSTED_FILE_SYSTEMS: [i128; 3] = [0xef53, 0x5846_5342, 0x9123_683e];

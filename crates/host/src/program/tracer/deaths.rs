@@ -16,7 +16,10 @@
 //! Older logs may hold such deaths. So before edition 3, none counts during a replay.
 
 use super::{Action, AfterCall, SystemCall, Thread};
-use crate::program::descendants::{ids_in, parent_of, process_tree};
+use crate::program::{
+    descendants::{ids_in, process_tree},
+    parent_of,
+};
 use libc::{SIGBUS, SIGKILL, SIGXFSZ};
 use nix::unistd::Pid;
 use std::{

@@ -4,7 +4,7 @@
 //! marks are no secret: a program that uses them changes only its own values.
 
 use super::{SystemCall, Thread, TracedProgram, identities::Identity};
-use crate::program::{AGREED_HOME, clock_file::NOTES_AT, preload};
+use crate::program::{clock_file::NOTES_AT, preload, rules::mechanism::AGREED_HOME};
 use std::{fs::File, os::unix::fs::FileExt as _, path::Path};
 
 /// The filter lets a call with this mark pass, if it is one of [`DIRECT_CALLS`].

@@ -1,7 +1,7 @@
 //! Reports each file of the machine that the program opens or executes, once.
 
 use super::{Thread, attributes::lookup::resolve};
-use crate::program::AGREED_HOME;
+use crate::program::rules::mechanism::AGREED_HOME;
 use std::{
     collections::HashSet,
     fs::File,

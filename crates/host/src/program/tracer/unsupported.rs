@@ -1,6 +1,6 @@
 //! Stands in for the tracer on processors where no safe call can skip a system call.
 
-use super::supervisor::{GuardMessage, TracedProgram};
+use super::messages::{GuardMessage, TracedProgram};
 use std::{io, os::fd::OwnedFd, process::Command};
 
 pub(super) enum Tracer {}

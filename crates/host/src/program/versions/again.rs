@@ -80,7 +80,8 @@ impl ProgramVersions {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::Fixture, *};
+    use super::*;
+    use crate::program::states::tests::Fixture;
 
     #[test]
     fn two_copies_take_turns_and_every_replica_can_derive_them() {

@@ -1,51 +1,28 @@
-//! Copies a store, for a backup or from one. Its owner may be running.
-//!
-//! A stored version never changes, apart from its readiness. A kept state changes or is removed
-//! only with a newer manifest. So a copy is consistent if the newest manifest stayed the same.
+//! Copies versions, for a backup or from one. Their owner may be running, because a stored version
+//! never changes, apart from its readiness.
 
-use super::{
-    FIRST_FILE, KEPT_PREFIX, PYTHON_CACHE, ProgramVersions, READY_FILE, copy_all, copy_entry,
-    linked, list_entries, remove, version_digest,
+use super::{FIRST_FILE, ProgramVersions, READY_FILE, linked, system_record, version_digest};
+use crate::{
+    program::{
+        FilesError,
+        files::{
+            PYTHON_CACHE,
+            entries::{copy_all, copy_entry, list_entries},
+        },
+    },
+    text::parse_digest,
 };
-use crate::program::{FilesError, states::parse_digest, system};
-use quorate_rollup::units::Position;
-use quorate_system::files::{ignore_not_found, make_folder};
+use quorate_system::files::ignore_not_found;
 use quorate_types::Digest;
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
-/// How often the kept state is copied while newer ones replace it.
-const ATTEMPTS_MAX: u32 = 20;
-
-/// The contents of a copied store.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct CopiedVersions {
-    /// The number of versions.
-    pub versions: usize,
-    /// The position at which the kept files end, if there are any.
-    pub kept: Option<Position>,
-}
-
 impl ProgramVersions {
     /// Returns the store's folder.
     pub fn path(&self) -> &Path {
         &self.0
-    }
-
-    /// Copies the newest kept state and all versions into a store that does not exist yet.
-    ///
-    /// # Errors
-    /// [`FilesError`], also if a version no longer has its hash.
-    pub fn copy_to(&self, to: &Self) -> Result<CopiedVersions, FilesError> {
-        // Listing treats a folder that cannot be read as an empty one.
-        ignore_not_found(fs::read_dir(&self.0).map(drop)).map_err(FilesError::at(&self.0))?;
-        make_folder(&to.0).map_err(FilesError::at(&to.0))?;
-        // The versions come second, so that they include those that the kept state names.
-        let kept = self.copy_kept(to)?;
-        self.copy_first_to(to)?;
-        Ok(CopiedVersions { versions: self.copy_versions_to(to)?, kept })
     }
 
     /// Copies the name of the first version. A replica must never take that from a backup.
@@ -92,30 +69,13 @@ impl ProgramVersions {
         for version in &versions {
             to.copy_inputs(self, version)?;
             let folder = to.folder(version);
-            system::copy_record(&self.folder(version), &folder).map_err(FilesError::at(&folder))?;
+            system_record::copy_record(&self.folder(version), &folder)
+                .map_err(FilesError::at(&folder))?;
         }
         if !versions.is_empty() {
-            super::sync_all(&to.0).map_err(FilesError::at(&to.0))?;
+            crate::program::files::entries::sync_all(&to.0).map_err(FilesError::at(&to.0))?;
         }
         Ok(versions.len())
-    }
-
-    fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {
-        for _ in 0..ATTEMPTS_MAX {
-            let newest = self.newest();
-            let Some((manifest, folder)) = &newest else { return Ok(None) };
-            let copy = to.0.join(format!("{KEPT_PREFIX}{}", manifest.next));
-            let copied = copy_all(folder, &copy);
-            if self.newest() == newest {
-                return copied
-                    .map(|()| Some(Position(manifest.next.0)))
-                    .map_err(FilesError::at(folder));
-            }
-            remove(&copy)?;
-        }
-        let reason = "checkpoints replace the kept files faster than they can be copied; try again \
-                      under less load";
-        Err(FilesError::at(&self.0)(io::Error::other(reason)))
     }
 }
 
@@ -156,32 +116,10 @@ pub(super) fn check_hash(folder: &Path, version: &Digest) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::thread;
+    use crate::program::states::{CopiedVersions, KeptStates};
 
-    fn store(folder: &Path, name: &str) -> ProgramVersions {
-        ProgramVersions::beside(&folder.join(name).join("program"))
-    }
-
-    #[test]
-    fn a_copy_has_one_whole_state_although_newer_ones_are_kept_meanwhile() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = folder.path().join("running/program");
-        let keep = |next: u64| ProgramVersions::kept_for_test(&home, next, &next.to_string());
-        let source = keep(1);
-        thread::scope(|scope| {
-            let running = scope.spawn(|| (2..12).for_each(|next| drop(keep(next))));
-            let mut copies = 0..;
-            while let Some(number) = copies.next().filter(|it| *it == 0 || !running.is_finished()) {
-                let copy = store(folder.path(), &number.to_string());
-                let Some(position) = source.copy_to(&copy).unwrap().kept else { continue };
-                let (manifest, kept) = copy.newest().unwrap();
-                let text = fs::read_to_string(kept.join("work/shop.db")).unwrap();
-                assert_eq!((text, manifest.next.0), (position.to_string(), position.0));
-                assert!(copy.contains(&manifest.version));
-            }
-        });
-        let last = source.copy_to(&store(folder.path(), "last")).unwrap();
-        assert_eq!(last, CopiedVersions { versions: 1, kept: Some(Position(11)) });
+    fn store(folder: &Path, name: &str) -> KeptStates {
+        KeptStates::beside(&folder.join(name).join("program"))
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Sets damaged files aside, so that nothing starts from them. They may be the last copy of
 //! something, so only operators delete them.
 
-use super::{KEPT_PREFIX, ProgramVersions, hash_files, hash_version};
+use super::{ProgramVersions, hash_files, hash_version};
 use crate::program::{FilesError, Preamble, files};
 use quorate_gateway::ProgramWarning;
 use quorate_system::files::rename;
@@ -46,10 +46,8 @@ impl ProgramVersions {
         Ok(matches(&Preamble::of(&command))? || matches(&Preamble::NEWEST)?)
     }
 
-    /// Makes the next start of a version unpack its root again, and compare every file that it
-    /// reuses.
-    pub(crate) fn drop_copies(&self, version: &Digest) -> Result<(), FilesError> {
-        self.forget_stamps().map_err(FilesError::at(&self.0))?;
+    /// Makes the next start of a version unpack its root again.
+    pub(in crate::program) fn drop_root(&self, version: &Digest) -> Result<(), FilesError> {
         let Some(root) = self.rules_of(version).and_then(|rules| rules.root_id()) else {
             return Ok(());
         };
@@ -82,9 +80,9 @@ impl ProgramVersions {
     }
 
     /// Returns a warning for each kind of files that lie aside.
-    pub(super) fn damage_warnings(&self) -> impl Iterator<Item = ProgramWarning> {
+    pub(in crate::program) fn damage_warnings(&self) -> impl Iterator<Item = ProgramWarning> {
         let is_state =
-            |name: &String| [KEPT_PREFIX, "state-"].iter().any(|prefix| name.starts_with(prefix));
+            |name: &String| ["kept-", "state-"].iter().any(|prefix| name.starts_with(prefix));
         let names =
             self.names().filter_map(|name| Some(name.strip_prefix(DAMAGED_PREFIX)?.to_owned()));
         let (states, versions): (Vec<_>, Vec<_>) = names.partition(is_state);
@@ -103,7 +101,8 @@ impl ProgramVersions {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::Fixture, *};
+    use super::*;
+    use crate::program::states::tests::Fixture;
 
     #[test]
     fn a_change_of_the_command_line_or_of_any_file_is_found_and_the_files_stay() {

@@ -1,7 +1,11 @@
 //! The first version of a program. No entry of the log names it, so members must compare it.
 
-use super::{FIRST_FILE, ProgramVersions, StartPoint, Unhashed, hash_files, hash_version, remove};
-use crate::program::{FilesError, Preamble, ProgramPlan, copy_files};
+use super::{FIRST_FILE, ProgramVersions, Unhashed, hash_files, hash_version};
+use crate::program::{
+    FilesError, Preamble, ProgramPlan,
+    files::{copy_files, entries::remove},
+};
+use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::files::{make_folder, write};
 use quorate_types::{Digest, Wire as _};
 use std::{fs, io, path::Path};
@@ -37,7 +41,11 @@ impl VersionHashes {
 impl ProgramVersions {
     /// Returns the version that the configuration names. Once another version exists, the first one
     /// is fixed, and only deployments change the program.
-    pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
+    pub(in crate::program) fn choose_first(
+        &self,
+        plan: &ProgramPlan,
+        has_state: impl FnOnce() -> bool,
+    ) -> Result<Digest, FilesError> {
         match self.add_configured_inputs(plan) {
             // A backup, another store or a deployment may still supply the right file.
             Err(
@@ -63,7 +71,7 @@ impl ProgramVersions {
             return Ok(known);
         }
         // A kept state needs its version's files, to tell them from those that the program wrote.
-        let is_fixed = known.is_some() && self.newest().is_some();
+        let is_fixed = known.is_some() && has_state();
         if known != Some(version) && !is_fixed {
             write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
             if let Some(known) = known {
@@ -77,16 +85,8 @@ impl ProgramVersions {
     /// knows it. Writes nothing, because the replica may be running.
     pub fn first_plan(&self, plan: &ProgramPlan) -> ProgramPlan {
         let first = self.stored_first().filter(|first| self.has_others(first));
-        let first = first.and_then(|version| self.plan_at_genesis(version, plan));
+        let first = first.and_then(|version| self.plan_of(&version, FIRST_INDEX, plan));
         first.unwrap_or_else(|| plan.clone())
-    }
-
-    pub(in crate::program) fn plan_at_genesis(
-        &self,
-        version: Digest,
-        plan: &ProgramPlan,
-    ) -> Option<ProgramPlan> {
-        self.plan(&StartPoint::genesis(version), plan)
     }
 
     /// Returns the version that executed the start of the log, if the store names it.
@@ -100,7 +100,7 @@ impl ProgramVersions {
     }
 
     /// Returns the hashes of the first version, once they are noted.
-    pub(super) fn first_hashes(&self) -> Option<VersionHashes> {
+    pub(in crate::program) fn first_hashes(&self) -> Option<VersionHashes> {
         let version = self.stored_first()?;
         let bytes = fs::read(self.folder(&version).join(FILES_HASH_FILE)).ok()?;
         Some(VersionHashes { version, files: Digest::from_wire(&bytes, 32).ok()? })

@@ -12,21 +12,21 @@
 //! | `outside` | notices data outside the volumes |
 
 mod outside;
-mod rules;
 #[cfg(test)]
 mod tests;
 mod volumes;
 mod words;
 
 pub(crate) use outside::OutsideWrites;
-pub use rules::ImageRules;
 pub(crate) use volumes::Volume;
 
 use super::{
     ProgramVersions,
     root::{Lookup as _, USER_FILE_BYTES_MAX},
 };
-use crate::program::{FilesError, Image, ImageConfig, Preamble, sandbox::stop::has_signal};
+use crate::program::{
+    FilesError, Image, ImageConfig, ImageRules, Preamble, descendants::has_signal,
+};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use std::{

@@ -1,9 +1,9 @@
 //! What a version needs besides its folder: its root and its variables. Versions share both.
 
 use super::{ProgramVersions, image::ImageStart};
-use crate::program::{FilesError, Preamble, ProgramPlan, files, sandbox::Probe};
+use crate::program::{FilesError, Preamble, ProgramPlan};
 use quorate_types::Digest;
-use std::{collections::BTreeMap, fs, io};
+use std::collections::BTreeMap;
 
 /// What a start takes from them.
 pub(in crate::program) struct PreparedInputs {
@@ -26,17 +26,6 @@ impl ProgramVersions {
             variables.extend(self.read_env_file(&hash)?.variables);
         }
         Ok(PreparedInputs { image, variables })
-    }
-
-    /// Checks that an image could write to this store's file system.
-    pub fn check_overlay(&self) -> Result<(), FilesError> {
-        let probe = || {
-            let folder = self.unfinished_folder()?;
-            fs::create_dir(&folder)?;
-            let outcome = Probe::Image.run_in_child_at(Some(&folder));
-            files::remove_written(&folder).and(outcome)?.map(drop).map_err(io::Error::other)
-        };
-        probe().map_err(FilesError::at(&self.0))
     }
 
     /// Returns what a stored version lacks: each option that supplies something, with its hash.

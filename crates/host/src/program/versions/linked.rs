@@ -5,8 +5,13 @@
 //! copied to `FILES.linked/PATH`. Only `node_modules` is hashed: a virtual environment or a
 //! repository differs between machines.
 
-use super::{copy_entry, hash_entry, list_files};
-use crate::program::{FilesError, files};
+use crate::program::{
+    FilesError,
+    files::{
+        self,
+        entries::{copy_entry, hash_entry, list_files},
+    },
+};
 use quorate_proof::sha256;
 use quorate_types::Digest;
 use std::{
@@ -278,7 +283,7 @@ fn repoint_script(path: &Path, venv: &Path) -> io::Result<()> {
         ref lines if path.ends_with("activate") => {
             let own = format!(
                 "VIRTUAL_ENV=\"$HOME/../work/\"{}\n",
-                crate::program::quote_for_shell(&venv.to_string_lossy())
+                crate::text::quote_for_shell(&venv.to_string_lossy())
             );
             let repoint = |line: &&str| match line.split_once("VIRTUAL_ENV=") {
                 Some((start, old)) if old.trim_start_matches(['"', '\'']).starts_with('/') => {

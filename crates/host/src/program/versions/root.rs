@@ -29,11 +29,17 @@ mod tests;
 mod tree;
 
 pub use image::ImageConfig;
-pub(crate) use layers::{RESERVED_FOLDERS, USER_FILE_BYTES_MAX};
+pub(crate) use layers::USER_FILE_BYTES_MAX;
 pub(crate) use lookup::{Found, Lookup};
 
-use super::{ProgramVersions, UNFINISHED_PREFIX, hash_file, remove, sync_all};
-use crate::program::{FilesError, states::parse_digest};
+use super::{ProgramVersions, UNFINISHED_PREFIX};
+use crate::{
+    program::{
+        FilesError, Preamble,
+        files::entries::{hash_file, remove, sync_all},
+    },
+    text::parse_digest,
+};
 use entries::{BYTES_MAX, refuse};
 use flat::FlatRoot;
 use image::ImageFile;
@@ -271,5 +277,13 @@ impl ProgramVersions {
         create(&new).and_then(commit).and(remove(&scratch))?;
         info!(path = %path.display(), ms = began.elapsed().as_millis(), "stored for the program");
         Ok(())
+    }
+}
+
+impl Preamble {
+    /// Returns the name of the version's root.
+    #[must_use]
+    pub fn root_id(&self) -> Option<RootId> {
+        self.root_hash().map(if self.image.is_some() { RootId::Image } else { RootId::Flat })
     }
 }

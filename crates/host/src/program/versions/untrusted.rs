@@ -5,9 +5,11 @@ use super::{
     ProgramVersions, READY_FILE,
     backup::{check_hash, copy_own_parts},
     linked::{self, LinkedFiles},
-    remove,
 };
-use crate::program::{FilesError, files::LINKED};
+use crate::program::{
+    FilesError,
+    files::{LINKED, entries::remove},
+};
 use quorate_types::Digest;
 use std::{io, path::Path};
 

@@ -4,7 +4,7 @@ use crate::api::backend::{Node, blocking};
 use quorate_gateway::RemovedFiles;
 use quorate_host::{
     InstanceState,
-    program::{ProgramPlan, quote_for_shell, versions::ProgramVersions},
+    program::{ProgramPlan, quote_for_shell, states::KeptStates},
 };
 use quorate_types::{Digest, Refusal};
 use std::path::Path;
@@ -29,7 +29,7 @@ impl Node {
         };
         let (home, is_in_step) = (plan.home.clone(), matches!(state, InstanceState::InStep { .. }));
         let dropped = blocking(move || {
-            ProgramVersions::beside(&home).dropped_by(&version, (&home, &running), is_in_step)
+            KeptStates::beside(&home).dropped_by(&version, (&home, &running), is_in_step)
         });
         let dropped =
             dropped.await?.map_err(|error| Refusal::new(500, error.code(), error.to_string()))?;

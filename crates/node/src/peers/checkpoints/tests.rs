@@ -28,8 +28,8 @@ impl Cluster {
         let replicas = folders.iter().enumerate().map(|(i, folder)| {
             let home = folder.path().join("program");
             let versions = match texts.get(i) {
-                Some(text) => ProgramVersions::kept_for_test(&home, 9, text),
-                None => ProgramVersions::beside(&home),
+                Some(text) => KeptStates::kept_for_test(&home, 9, text),
+                None => KeptStates::beside(&home),
             };
             std::fs::create_dir_all(folder.path().join("versions")).unwrap();
             let me = ReplicaId(i.try_into().unwrap());

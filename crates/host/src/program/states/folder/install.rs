@@ -7,15 +7,12 @@ use super::{
 use crate::program::{
     Preamble,
     files::{
-        self,
+        self, ROOTS,
         copying::{Holes, hole_bytes},
+        entries::{copy_all, copy_entry},
         local::{is_local_name, may_be_local},
     },
-    states::{
-        packed::ROOTS,
-        stamps::{ContentIds, HashCache, Stamp},
-    },
-    versions::{copy_all, copy_entry},
+    states::stamps::{ContentIds, HashCache, Stamp},
 };
 use quorate_replica::checkpoints::FileTime;
 use quorate_system::files::short;

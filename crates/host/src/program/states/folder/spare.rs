@@ -10,9 +10,9 @@ use crate::program::{
     files::{
         self,
         copying::{Holes, mirror},
+        entries::copy_entry_with,
     },
     states::stamps::{ContentIds, Stamp},
-    versions::copy_entry_with,
 };
 use quorate_system::files::short;
 use rustix::fs::{SeekFrom, flistxattr, seek};

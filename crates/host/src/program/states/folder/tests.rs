@@ -5,8 +5,8 @@ use super::*;
 use crate::program::{
     Preamble,
     files::file_times::FileTimes,
-    states::{PackedState, kept_layer::KeptLayer},
-    versions::{NextState, StartPoint, tests::Fixture},
+    report::status,
+    states::{NextState, PackedState, StartPoint, kept_layer::KeptLayer, tests::Fixture},
 };
 use quorate_gateway::Audience;
 use quorate_proof::sha256;
@@ -184,13 +184,13 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     };
     let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
     assert_eq!(
-        versions.status(Some(old), Audience::Public).warnings[0].code,
+        status(&versions, Some(old), Audience::Public).warnings[0].code,
         "program-old-folder-rules"
     );
-    assert!(versions.status(Some(old), Audience::Public).lacks_trace());
-    assert!(!versions.status(None, Audience::Public).lacks_trace(), "unknown rules may have it");
+    assert!(status(&versions, Some(old), Audience::Public).lacks_trace());
+    assert!(!status(&versions, None, Audience::Public).lacks_trace(), "unknown rules may have it");
     assert_eq!(
-        versions.status(Some(deploy("later", &[opted])), Audience::Public).agree,
+        status(&versions, Some(deploy("later", &[opted])), Audience::Public).agree,
         Preamble::NEWEST.names()
     );
     let traced = deploy(&Preamble::of_names(&["trace".into()]).unwrap().join("run"), &[opted]);
@@ -214,12 +214,12 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
     let deploy =
         |line: &str, decided: &[Digest]| versions.add_deployed(line, files, decided).unwrap().0;
     let (old, raised) = (deploy("next", &[]), deploy(&Preamble::NEWEST.join("next"), &[]));
-    assert_eq!(versions.status(Some(old), Audience::Public).agree, ["folder", "contained"]);
+    assert_eq!(status(&versions, Some(old), Audience::Public).agree, ["folder", "contained"]);
     assert_eq!(
-        versions.status(Some(old), Audience::Public).warnings[0].code,
+        status(&versions, Some(old), Audience::Public).warnings[0].code,
         "program-old-edition"
     );
-    assert_eq!(versions.status(Some(raised), Audience::Public).warnings, []);
+    assert_eq!(status(&versions, Some(raised), Audience::Public).warnings, []);
     assert_eq!(deploy("next", &[raised]), raised);
     for missing in [old, raised] {
         fs::remove_dir_all(versions.folder(&missing)).unwrap();
@@ -239,7 +239,7 @@ fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
     assert_eq!(["trace", "edition-1"].map(|it| deploy(&[it, "own-port-6400"], &[])), [None; 2]);
     let version = deploy(&["trace", "edition-1", "own-port-6400"], &[]).unwrap();
     assert_eq!(
-        versions.status(Some(version), Audience::Public).agree.last().unwrap(),
+        status(&versions, Some(version), Audience::Public).agree.last().unwrap(),
         "own-port-6400"
     );
     assert_eq!(deploy(&[], &[version]), Some(version));

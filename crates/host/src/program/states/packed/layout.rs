@@ -8,7 +8,7 @@
 //! is found without reading the whole layout.
 
 use super::malformed;
-use crate::program::versions::FolderLock;
+use crate::program::states::retire::FolderLock;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::files::short;
 use std::{

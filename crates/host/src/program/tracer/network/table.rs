@@ -1,7 +1,7 @@
 //! Maps the ports that a program sees to those that its replica has claimed.
 
 use super::TracedProgram;
-use crate::program::AGREED_PORT;
+use crate::program::rules::mechanism::AGREED_PORT;
 use std::collections::BTreeMap;
 
 pub(super) struct PortTable {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{Preamble, versions::tests::Fixture};
+use crate::program::{Preamble, states::tests::Fixture};
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 use std::{fs, os::unix::fs::MetadataExt as _};
 
@@ -112,5 +112,8 @@ fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
     fs::write(&copy, "A=2").unwrap();
     assert!(backup.versions.read_env_file(&hash).is_err());
     fs::remove_file(copy).unwrap();
-    assert_eq!(backup.versions.plan_at_genesis(version, &backup.plan), None);
+    assert_eq!(
+        backup.versions.plan_of(&version, quorate_replica::instance::FIRST_INDEX, &backup.plan),
+        None
+    );
 }

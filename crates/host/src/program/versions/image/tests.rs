@@ -1,5 +1,8 @@
 use super::*;
-use crate::program::{Mechanism, files, quote_for_shell, versions::root::image::tests::Built};
+use crate::{
+    program::{Mechanism, files, versions::root::image::tests::Built},
+    text::quote_for_shell,
+};
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 use quorate_types::Digest;
 use serde_json::{Value, json};

@@ -4,16 +4,15 @@
 //! program controls `work`. A link there would make the next start mount the machine's files, so
 //! each component must be a real folder. No process of the program runs between check and mount.
 
-use super::{ImageRules, rules::is_reserved};
 use crate::program::{
-    FilesError, files,
-    versions::{
-        copy_entry,
-        root::{Found, Lookup},
-    },
+    FilesError, ImageConfig, ImageRules, Preamble,
+    files::{self, entries::copy_entry},
+    rules::volumes::{is_reserved, plain},
+    versions::root::{Found, Lookup},
 };
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     fs::{self, Permissions},
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
@@ -171,4 +170,37 @@ fn create_folder(work: &Path, path: &Path, time: Option<SystemTime>) -> io::Resu
         }
     }
     Ok(Some(is_new))
+}
+
+impl ImageRules {
+    /// Returns the rules that an image and the options `--service-port` and `--volume` ask for.
+    pub fn asked(
+        config: &ImageConfig,
+        port: Option<u16>,
+        named: &[String],
+    ) -> Result<Self, String> {
+        let mut volumes = config.declared_volumes();
+        for path in named {
+            if path.eq_ignore_ascii_case(Preamble::NONE) {
+                volumes.insert(Preamble::NONE.to_owned());
+            } else if path.starts_with('/') && !path.contains(":/") {
+                volumes.insert(plain(path));
+            } else {
+                return Err(format!(
+                    "--volume takes a folder inside the image, such as /data, and not {path:?}; \
+                     --files supplies initial data"
+                ));
+            }
+        }
+        Ok(Self { port, volumes })
+    }
+}
+
+impl ImageConfig {
+    /// Returns the volumes that the image declares. Those such as `/dev/shm` hold no data.
+    #[must_use]
+    pub fn declared_volumes(&self) -> BTreeSet<String> {
+        let declared = self.process.volumes.keys().map(|path| plain(path));
+        declared.filter(|path| !is_reserved(path)).collect()
+    }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{Preamble, versions::ProgramVersions};
+use crate::program::{Preamble, states::KeptStates};
 
 /// Writes a release whose package says `word`, and whose machine is `machine`.
 fn release(word: &str, machine: &str) -> tempfile::TempDir {
@@ -28,8 +28,8 @@ fn release(word: &str, machine: &str) -> tempfile::TempDir {
     top
 }
 
-fn store(top: &Path, name: &str) -> ProgramVersions {
-    ProgramVersions::beside(&top.join(name).join("program"))
+fn store(top: &Path, name: &str) -> KeptStates {
+    KeptStates::beside(&top.join(name).join("program"))
 }
 
 #[test]

@@ -14,7 +14,10 @@ use super::{
     lookup::{Found, Lookup as _},
     tree::Tree,
 };
-use crate::program::rules::user::{AGREED_ID, HOSTS_FILE, USER_FILES};
+use crate::program::rules::{
+    user::{AGREED_ID, HOSTS_FILE, USER_FILES},
+    volumes::RESERVED_FOLDERS,
+};
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -26,9 +29,6 @@ use std::{
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..opq";
-
-/// The folders on which the sandbox mounts its own.
-pub(crate) const RESERVED_FOLDERS: [&str; 4] = ["dev", "proc", "quorate", "sys"];
 
 /// The most bytes of an image's list of users or groups.
 pub(crate) const USER_FILE_BYTES_MAX: u64 = 4 << 20;

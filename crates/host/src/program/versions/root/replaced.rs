@@ -3,7 +3,10 @@
 //! A read instance may use a replaced root a little longer. So one switch marks it, and the next
 //! one deletes it. A root that is unpacked for a pending deployment has no mark.
 
-use crate::program::{files, states::parse_digest, versions::ProgramVersions};
+use crate::{
+    program::{files, versions::ProgramVersions},
+    text::parse_digest,
+};
 use quorate_system::{files::rename, locked};
 use quorate_types::Digest;
 use std::{fs, io, path::PathBuf, sync::Mutex, thread};

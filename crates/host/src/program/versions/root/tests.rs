@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{Mechanism, Preamble, versions::tests::Fixture};
+use crate::program::{Mechanism, Preamble, states::tests::Fixture};
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 use std::{fs, os::unix::fs::MetadataExt as _};
 use tar::EntryType::{self, Char, Directory, GNULongName, Link, Regular, Symlink};
@@ -164,7 +164,10 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     assert!(!backup.versions.root_folder(&hash).exists());
     fs::remove_file(backup.versions.root_archive(id).path).unwrap();
     assert_eq!(backup.versions.missing_inputs(&version), [("--root", hash)]);
-    assert_eq!(backup.versions.plan_at_genesis(version, &backup.plan), None);
+    assert_eq!(
+        backup.versions.plan_of(&version, quorate_replica::instance::FIRST_INDEX, &backup.plan),
+        None
+    );
     fs::write(store.root_archive(id).path, pack(&[SHELL, SHELL])).unwrap();
     assert!(store.copy_versions_to(&backup.versions).is_err());
 }

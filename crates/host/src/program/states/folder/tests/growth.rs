@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::program::{
-    ServedFiles,
-    states::{StateFile, stamps::REHASH_PERIOD},
-    versions::{ProgramVersions, copy_all},
+    files::entries::copy_all,
+    states::KeptStates,
+    states::{StateFile, served::ServedFiles, stamps::REHASH_PERIOD},
 };
 
 impl Instance {
@@ -46,7 +46,7 @@ fn a_folder_stays_while_its_state_is_announced_or_a_backup_reads_it() {
     store.remove_state(&state).unwrap();
     assert!(store.read_part(&state, 0, 1).is_err());
     let instance = instance.keep(5).keep(6);
-    let backup = ProgramVersions::beside(&instance.path("backup/program"));
+    let backup = KeptStates::beside(&instance.path("backup/program"));
     open.into_iter().for_each(|state| backup.put_state(&state).unwrap());
     assert_eq!(backup.states().len(), 2);
     let instance = instance.keep(7);

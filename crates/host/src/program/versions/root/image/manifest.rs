@@ -6,9 +6,9 @@ use super::{
     config::{ImageConfig, Platform},
     source::Source,
 };
-use crate::program::{
-    states::parse_digest,
-    versions::root::{entries::refuse, platform},
+use crate::{
+    program::versions::root::{entries::refuse, platform},
+    text::parse_digest,
 };
 use quorate_proof::sha256;
 use quorate_types::Digest;

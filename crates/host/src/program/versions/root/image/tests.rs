@@ -1,7 +1,8 @@
 use crate::program::{
     Image, RootId,
+    files::entries::list_files,
     versions::{
-        ProgramVersions, list_files,
+        ProgramVersions,
         root::{
             entries::BYTES_MAX,
             platform,

@@ -24,7 +24,7 @@ impl Fixture {
 
     /// Returns the names in the store, except for the versions and the spare.
     fn leftovers(&self) -> Vec<String> {
-        let is_version = |name: &str| name.len() == 64 || [FIRST_FILE, "spare"].contains(&name);
+        let is_version = |name: &str| name.len() == 64 || ["first", "spare"].contains(&name);
         let mut names: Vec<_> = self.versions.names().filter(|it| !is_version(it)).collect();
         names.sort();
         names
@@ -48,11 +48,12 @@ fn the_manifest_commits_the_layer_also_in_a_reused_folder() {
     replica.keep(5, layer(10), Some("tea"));
     let before = replica.packed();
     // The next switch wrote its layer, and was killed before its manifest.
-    let folder = replica.versions.0.join("kept-5");
+    let folder = replica.versions.path().join("kept-5");
     layer(20).write(&folder, Index(9)).unwrap();
     let (start, _) = replica.start();
     assert_eq!((start.next, start.read_layer().unwrap()), (Index(5), Some(layer(10))));
-    fs::remove_file(replica.versions.0.join(format!("state-5-{}.index", before.0.digest))).unwrap();
+    fs::remove_file(replica.versions.path().join(format!("state-5-{}.index", before.0.digest)))
+        .unwrap();
     assert_eq!(replica.packed(), before, "a leftover is not packed");
     replica.keep(9, layer(20), None);
     let (start, _) = replica.start();
@@ -121,7 +122,7 @@ fn a_fetched_state_replaces_a_sequencers_own_at_the_same_position() {
 #[test]
 fn a_sequencer_refuses_the_state_of_a_chain_without_a_layer_2() {
     let (folder, sequencer) = (tempfile::tempdir().unwrap(), program());
-    let base = ProgramVersions::kept_for_test(&folder.path().join("program"), 9, "tea");
+    let base = KeptStates::kept_for_test(&folder.path().join("program"), 9, "tea");
     let state = base.states()[0];
     let bytes = base.read_part(&state, 0, state.bytes).unwrap();
     sequencer.versions.write_fetched_part(0, &bytes).unwrap();
@@ -134,7 +135,7 @@ fn a_sequencer_refuses_the_state_of_a_chain_without_a_layer_2() {
 fn a_killed_sequencer_finds_the_last_committed_state_and_nothing_else() {
     let sequencer = program();
     sequencer.keep(10, KeptLayer::at(Position(10)), Some("water"));
-    let path = |name: &str| sequencer.versions.0.join(name);
+    let path = |name: &str| sequencer.versions.path().join(name);
     copy_all(&path("kept-10"), &sequencer.folder.path().join("older")).unwrap();
     sequencer.keep(20, KeptLayer::at(Position(20)), Some("tea"));
     // One kill came before the older state was removed, and one before a manifest was written.

@@ -4,29 +4,19 @@
 //! discarded. The instance replays from its last good state, and tries again. It cannot skip the
 //! checkpoint, because a restart changes the program's seed.
 
-use super::{Preamble, Program, Stopped, error::quote_output, versions::ProgramVersions};
-use crate::{DiskMargin, status::state_loss::StateLoss};
+use crate::{
+    DiskMargin,
+    program::{
+        Preamble, Program, error::quote_output, report, sandbox::stop::Stopped, states::KeptStates,
+    },
+    status::state_loss::StateLoss,
+};
 use quorate_types::{Digest, UnixMillis};
 use std::time::Duration;
 
 /// The time of a version without the rule `folder`, whose files are kept even after a kill.
 const OLD_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
-
-/// The operator's settings for saving.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Saving {
-    /// The time from `SIGTERM` to `SIGKILL` in the first attempt.
-    pub timeout: Duration,
-    /// The version, in hex, whose files are kept even if it is killed or fails.
-    pub keep_killed: Option<String>,
-}
-
-impl Default for Saving {
-    fn default() -> Self {
-        Self { timeout: Duration::from_secs(60), keep_killed: None }
-    }
-}
 
 /// Remembers how much time an instance has turned out to need.
 #[derive(Debug, Default)]
@@ -46,32 +36,36 @@ impl SaveAttempts {
         time: UnixMillis,
         (point, disk): (&str, &DiskMargin),
     ) -> Result<(), StateLoss> {
-        if !program.was_called {
+        if !program.was_called() {
             program.stop().await;
             return Ok(());
         }
-        let (saving, rules) = (program.plan.saving.clone(), program.plan.rules());
+        let (saving, rules) = (program.plan().saving.clone(), program.plan().rules());
         let grace = if rules.folder { self.needed.max(saving.timeout) } else { OLD_TIMEOUT };
-        let versions = ProgramVersions::beside(&program.plan.home);
+        let versions = KeptStates::beside(&program.plan().home);
         let (stopped, output) = program.stop_after_saving(time, grace).await;
         disk.check_after()?;
         let Some(cause) = cause_of(stopped, grace) else {
-            versions.note_clean_stop(&version);
+            report::note_clean_stop(&versions, &version);
             return Ok(());
         };
         let failed = format!("at the checkpoint or deployment before {point}, the program {cause}");
-        let is_unusual = disk.check_before().is_err() || versions.has_stopped_cleanly(&version);
+        let is_unusual =
+            disk.check_before().is_err() || report::has_stopped_cleanly(&versions, &version);
         let is_named =
             || saving.keep_killed.is_some_and(|name| versions.is_named_by(&version, &name));
         if keeps_files(stopped, &rules, is_unusual) || stopped != Stopped::Lost && is_named() {
-            versions.note_not_saved(&format!("{failed}; whatever it had not saved is lost"));
+            report::note_not_saved(
+                &versions,
+                &format!("{failed}; whatever it had not saved is lost"),
+            );
             return Ok(());
         }
         if stopped == Stopped::Killed {
             self.needed = TIMEOUT_MAX.min(grace * 2);
         }
         let advice = format!("it replays from its last good state{}", advice(stopped, version));
-        versions.note_not_saved(&format!("{failed}; {advice}"));
+        report::note_not_saved(&versions, &format!("{failed}; {advice}"));
         Err(StateLoss::NotSaved { cause: failed, advice, output: quote_output(&output) })
     }
 }

@@ -1,8 +1,11 @@
 //! What a version adds to its image. Deployments inherit both parts.
 
-use crate::program::{ImageConfig, Preamble, versions::root::RESERVED_FOLDERS};
+use super::preamble::Preamble;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+
+/// The folders on which the sandbox mounts its own.
+pub(crate) const RESERVED_FOLDERS: [&str; 4] = ["dev", "proc", "quorate", "sys"];
 
 const VOLUMES_MAX: usize = 32;
 const VOLUME_BYTES_MAX: usize = 255;
@@ -20,40 +23,18 @@ pub struct ImageRules {
 }
 
 /// Returns a path from the root, without empty components.
-fn plain(path: &str) -> String {
+pub(crate) fn plain(path: &str) -> String {
     let names = path.split('/').filter(|name| !["", "."].contains(name));
     format!("/{}", Vec::from_iter(names).join("/"))
 }
 
 /// Whether the sandbox puts its own files at this path, or all over it.
-pub(super) fn is_reserved(path: &str) -> bool {
+pub(crate) fn is_reserved(path: &str) -> bool {
     let first = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     first.is_empty() || RESERVED_FOLDERS.contains(&first)
 }
 
 impl ImageRules {
-    /// Returns the rules that an image and the options `--service-port` and `--volume` ask for.
-    pub fn asked(
-        config: &ImageConfig,
-        port: Option<u16>,
-        named: &[String],
-    ) -> Result<Self, String> {
-        let mut volumes = config.declared_volumes();
-        for path in named {
-            if path.eq_ignore_ascii_case(Preamble::NONE) {
-                volumes.insert(Preamble::NONE.to_owned());
-            } else if path.starts_with('/') && !path.contains(":/") {
-                volumes.insert(plain(path));
-            } else {
-                return Err(format!(
-                    "--volume takes a folder inside the image, such as /data, and not {path:?}; \
-                     --files supplies initial data"
-                ));
-            }
-        }
-        Ok(Self { port, volumes })
-    }
-
     /// Returns the complete rules of a version that follows one with the rules `last`.
     pub fn inheriting(mut self, last: Option<&Self>) -> Result<Self, String> {
         self.port = self.port.or(last.and_then(|last| last.port));
@@ -89,14 +70,5 @@ impl ImageRules {
             }
         }
         Ok(())
-    }
-}
-
-impl ImageConfig {
-    /// Returns the volumes that the image declares. Those such as `/dev/shm` hold no data.
-    #[must_use]
-    pub fn declared_volumes(&self) -> BTreeSet<String> {
-        let declared = self.process.volumes.keys().map(|path| plain(path));
-        declared.filter(|path| !is_reserved(path)).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps the end of a program's output, in a file and in memory.
 
-use super::{Notice, NoticeBoard, readiness::TextSearch};
+use crate::program::{Notice, NoticeBoard, plan::readiness::TextSearch};
 use quorate_system::locked;
 use std::{
     collections::VecDeque,
@@ -36,7 +36,7 @@ impl ProgramOutput {
     }
 
     /// Like [`Self::follow`], and also searches the output for `text` and for notices.
-    pub(super) fn follow_and_search(
+    pub(crate) fn follow_and_search(
         mut pipe: PipeReader,
         path: PathBuf,
         text: &str,
@@ -59,7 +59,7 @@ impl ProgramOutput {
     }
 
     /// Returns whether the output has contained the text.
-    pub(super) fn has_found_text(&self) -> bool {
+    pub(crate) fn has_found_text(&self) -> bool {
         locked(&self.tail).search.has_found()
     }
 

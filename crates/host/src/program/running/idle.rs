@@ -3,7 +3,7 @@
 //! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
 //! instances get that signal just after the same request, so several could lose the same write.
 
-use super::descendants::{ids_in, process_tree, stat_word};
+use crate::program::descendants::{ids_in, process_tree, stat_word};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +13,7 @@ const IDLE_SAMPLES: u32 = 5;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
 
 /// Waits until no process below `root` computes or waits for a disk, but at most for `limit`.
-pub(super) async fn wait_until_idle(root: u32, limit: Duration) {
+pub(crate) async fn wait_until_idle(root: u32, limit: Duration) {
     let (deadline, mut idle) = (Instant::now() + limit, 0);
     while idle < IDLE_SAMPLES && Instant::now() < deadline {
         sleep(SAMPLE_PERIOD.min(limit / 100)).await;

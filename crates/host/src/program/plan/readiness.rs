@@ -26,12 +26,12 @@ pub struct Readiness {
 /// for programs that listen only there. It is tried only if the previous attempt saw a listener,
 /// or a program that opens both families between two connections would get it by chance.
 #[derive(Default)]
-pub(super) struct AddressSearch {
+pub(crate) struct AddressSearch {
     has_seen_listener: bool,
 }
 
 impl AddressSearch {
-    pub(super) async fn attempt(&mut self, port: u16) -> Option<SocketAddr> {
+    pub(crate) async fn attempt(&mut self, port: u16) -> Option<SocketAddr> {
         let ipv4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         if TcpStream::connect(ipv4).await.is_ok() {
             return Some(ipv4);
@@ -47,7 +47,7 @@ impl AddressSearch {
 
 /// Looks for a text in output that arrives in pieces.
 #[derive(Debug, Default)]
-pub(super) struct TextSearch {
+pub(crate) struct TextSearch {
     /// The text to find. It is empty once it was found.
     wanted: Vec<u8>,
     /// The last bytes, which may hold the start of the text.
@@ -55,15 +55,15 @@ pub(super) struct TextSearch {
 }
 
 impl TextSearch {
-    pub(super) fn new(wanted: &str) -> Self {
+    pub(crate) fn new(wanted: &str) -> Self {
         Self { wanted: wanted.into(), tail: Vec::new() }
     }
 
-    pub(super) fn has_found(&self) -> bool {
+    pub(crate) fn has_found(&self) -> bool {
         self.wanted.is_empty()
     }
 
-    pub(super) fn feed(&mut self, bytes: &[u8]) {
+    pub(crate) fn feed(&mut self, bytes: &[u8]) {
         if self.has_found() {
             return;
         }

@@ -1,12 +1,11 @@
 //! Lets the doctor find a program's runtimes and workers, and start it as slowly as a busy
 //! machine would.
 
-use super::{
-    Mechanism, Program, ProgramError,
-    descendants::{parent_of, process_tree},
-    tracer,
+use super::Program;
+use crate::{
+    listener,
+    program::{Mechanism, ProgramError, descendants::process_tree, parent_of, tracer},
 };
-use crate::listener;
 use quorate_client::Endpoint;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{

@@ -3,7 +3,12 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index, Wire as _};
-use std::{collections::BTreeMap, fs::File, io::Read as _, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Read as _},
+    path::Path,
+};
 
 const FILES_MAX: usize = 8_192;
 const HASHES_MAX: usize = 8;
@@ -11,10 +16,10 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// What a file is like now. One that is gone has the default.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Sighting {
-    pub(super) hash: Option<Digest>,
+pub(crate) struct Sighting {
+    pub(crate) hash: Option<Digest>,
     /// Its inode, length and time of change. While they stay, it need not be read again.
-    pub(super) stamp: (u64, u64, i64, i64),
+    pub(crate) stamp: (u64, u64, i64, i64),
 }
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
@@ -25,18 +30,18 @@ struct History {
 }
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct SystemRecord {
+pub(crate) struct SystemRecord {
     /// The latest entry from which the version has started.
     newest_start: Index,
     files: BTreeMap<String, History>,
 }
 
 /// Looks at a file, given its last sighting. Returns `None` if the program may not read it.
-pub(super) type Look<'a> = &'a dyn Fn(&str, Sighting) -> Option<Sighting>;
+pub(crate) type Look<'a> = &'a dyn Fn(&str, Sighting) -> Option<Sighting>;
 
 impl SystemRecord {
     /// A missing or damaged record is empty.
-    pub(super) fn read(path: &Path) -> Self {
+    pub(crate) fn read(path: &Path) -> Self {
         let mut bytes = Vec::new();
         if path.is_file() {
             let _ = File::open(path)
@@ -48,7 +53,7 @@ impl SystemRecord {
             .unwrap_or_default()
     }
 
-    pub(super) fn add(&mut self, path: &str, look: Look<'_>) {
+    pub(crate) fn add(&mut self, path: &str, look: Look<'_>) {
         if self.files.len() < FILES_MAX
             && !self.files.contains_key(path)
             && let Some(last @ Sighting { hash: Some(_), .. }) = look(path, Sighting::default())
@@ -58,7 +63,7 @@ impl SystemRecord {
     }
 
     /// Looks at all files again. Returns those that have changed for the requests from `start` on.
-    pub(super) fn start_at(&mut self, start: Index, look: Look<'_>) -> Vec<String> {
+    pub(crate) fn start_at(&mut self, start: Index, look: Look<'_>) -> Vec<String> {
         // After a new checkpoint, no request has seen the earlier files.
         let from = start.max(Index(self.newest_start.0.saturating_add(1)));
         self.newest_start = self.newest_start.max(start);
@@ -75,6 +80,19 @@ impl SystemRecord {
             }
         }
         changed
+    }
+}
+
+/// The record in a version's folder, and the paths that had changed at its last start.
+pub(crate) const RECORD_FILE: &str = "system";
+
+/// Copies the record from one folder of a version to another.
+pub(crate) fn copy_record(from: &Path, to: &Path) -> io::Result<()> {
+    let record = SystemRecord::read(&from.join(RECORD_FILE));
+    if record == SystemRecord::default() {
+        Ok(())
+    } else {
+        fs::write(to.join(RECORD_FILE), record.to_wire())
     }
 }
 

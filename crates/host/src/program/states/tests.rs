@@ -1,6 +1,19 @@
 use super::*;
+use crate::program::{
+    Preamble, ProgramPlan,
+    files::{
+        self, PYTHON_CACHE,
+        entries::{copy_all, list_files},
+    },
+};
+use quorate_types::UnixMillis;
+use std::{
+    os::unix::fs::{PermissionsExt as _, symlink},
+    time::Duration,
+};
 
 mod layer2;
+mod model;
 
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
@@ -8,7 +21,7 @@ const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 pub(crate) struct Fixture {
     folder: tempfile::TempDir,
     pub(crate) plan: ProgramPlan,
-    pub(crate) versions: ProgramVersions,
+    pub(crate) versions: KeptStates,
 }
 
 impl Fixture {
@@ -32,14 +45,14 @@ impl Fixture {
             gate_port: None,
             notices: Default::default(),
             author: Default::default(),
-            exceptions: super::super::SandboxExceptions::default(),
+            exceptions: crate::program::SandboxExceptions::default(),
             variables: Vec::new(),
             agreed: None,
             start_timeout: Duration::from_secs(1),
             readiness: crate::program::Readiness::default(),
             checkpoint_entries: None,
         };
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = KeptStates::beside(&plan.home);
         let fixture = Self { folder, plan, versions };
         fixture.write(files);
         fixture
@@ -182,12 +195,12 @@ fn a_crash_between_two_versions_leaves_one_of_them() {
     fixture.program_writes("data", "1");
     let new = fixture.add("two");
     // The folder was moved, but the manifest was not written.
-    let unfinished = fixture.versions.0.join("kept-4");
+    let unfinished = fixture.versions.path().join("kept-4");
     fs::create_dir(&unfinished).unwrap();
     fs::rename(files::work(&fixture.plan.home), unfinished.join("work")).unwrap();
-    fs::create_dir(fixture.versions.0.join("unfinished-3")).unwrap();
+    fs::create_dir(fixture.versions.path().join("unfinished-3")).unwrap();
     fixture.versions.remove_unfinished();
-    assert!(!fixture.versions.0.join("unfinished-3").exists());
+    assert!(!fixture.versions.path().join("unfinished-3").exists());
     assert_eq!(fixture.start().0, base);
     fixture.program_writes("data", "1");
     fixture.versions.switch(&fixture.plan.home, &base, true, &at(4, new)).unwrap();
@@ -228,4 +241,108 @@ fn a_deployment_sets_the_interval_and_later_ones_inherit_it() {
         assert_eq!(deploy(line, None, &[version]), Ok(version), "a missing one gets its own value");
     }
     assert!(deploy("f", Some(9), &decided).is_err());
+}
+
+pub(super) fn with_checkpoint(replica: &tempfile::TempDir, next: u64, text: &str) -> KeptStates {
+    KeptStates::kept_for_test(&replica.path().join("program"), next, text)
+}
+
+/// Writes a peer's newest state into the file that is being fetched.
+pub(super) fn fetch(source: &KeptStates, target: &KeptStates) -> PackedState {
+    let state = source.states().pop().unwrap();
+    target.write_fetched_part(0, &source.read_part(&state, 0, state.bytes).unwrap()).unwrap();
+    state
+}
+
+/// Returns the entry and the data of the newest kept state.
+pub(super) fn kept(versions: &KeptStates) -> (u64, String) {
+    let (manifest, folder) = versions.newest().unwrap();
+    (manifest.next.0, fs::read_to_string(folder.join("work/shop.db")).unwrap())
+}
+
+/// A replica with a program of some edition.
+pub(super) fn replica(edition: u8) -> Fixture {
+    let mut fixture = Fixture::new(&[("app", "1")]);
+    fixture.plan.command = Preamble { edition, ..Preamble::NEWEST }.join("run");
+    fixture
+}
+
+/// Lets its program write some data, and keeps and hashes that.
+pub(super) fn checkpoint(Fixture { versions, plan, .. }: &Fixture, next: u64, text: &str) {
+    let start = versions.start_point(plan).unwrap();
+    versions.plan(&start, plan).unwrap().create_folder(None).unwrap();
+    fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
+    let state = NextState {
+        next: Index(next),
+        time: UnixMillis(next),
+        version: start.version,
+        layer: None,
+    };
+    versions.switch(&plan.home, &start, true, &state).unwrap();
+    versions.pack_newest().unwrap();
+}
+
+#[test]
+fn a_state_goes_from_one_replica_to_another_in_parts() {
+    let folders: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
+    let source = with_checkpoint(&folders[0], 9, "tea");
+    let state = source.states()[0];
+    assert_eq!(with_checkpoint(&folders[1], 9, "tea").states(), [state]);
+    let target = KeptStates::beside(&folders[2].path().join("program"));
+    fs::create_dir_all(target.path()).unwrap();
+    let mut from = 0;
+    while from < state.bytes {
+        let part = source.read_part(&state, from, 50).unwrap();
+        target.write_fetched_part(from, &part).unwrap();
+        from += part.len() as u64;
+    }
+    let another = PackedState { digest: Digest([0; 32]), ..state };
+    assert!(!target.adopt_fetched(&another).unwrap());
+    assert!(target.adopt_fetched(&state).unwrap());
+    assert_eq!(target.states(), [state], "it can serve the file to others");
+    let (manifest, kept) = target.newest().unwrap();
+    assert_eq!(manifest.next, Index(9));
+    assert_eq!(fs::read_to_string(kept.join("work/shop.db")).unwrap(), "tea");
+}
+
+#[test]
+fn of_a_fetched_state_and_a_switch_the_first_to_reach_an_entry_is_kept() {
+    let peer = tempfile::tempdir().unwrap();
+    let source = with_checkpoint(&peer, 9, "tea");
+    let state = source.states()[0];
+    let adopt =
+        |target: &KeptStates| assert!(target.adopt_fetched(&fetch(&source, target)).unwrap());
+    for switch_at in [7, 9] {
+        let replica = tempfile::tempdir().unwrap();
+        adopt(&with_checkpoint(&replica, 5, "milk"));
+        assert_eq!(kept(&with_checkpoint(&replica, switch_at, "milk")), (9, "tea".to_owned()));
+    }
+    let replica = tempfile::tempdir().unwrap();
+    let recovered = with_checkpoint(&replica, 9, "milk");
+    adopt(&recovered);
+    assert_eq!(kept(&recovered), (9, "milk".to_owned()));
+    assert!(recovered.states().contains(&state), "it is not fetched again");
+    assert!(!recovered.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
+}
+
+#[test]
+fn a_copy_has_one_whole_state_although_newer_ones_are_kept_meanwhile() {
+    let folder = tempfile::tempdir().unwrap();
+    let home = folder.path().join("running/program");
+    let keep = |next: u64| KeptStates::kept_for_test(&home, next, &next.to_string());
+    let source = keep(1);
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| (2..12).for_each(|next| drop(keep(next))));
+        let mut copies = 0..;
+        while let Some(number) = copies.next().filter(|it| *it == 0 || !running.is_finished()) {
+            let copy = KeptStates::beside(&folder.path().join(format!("{number}/program")));
+            let Some(position) = source.copy_to(&copy).unwrap().kept else { continue };
+            let (manifest, kept) = copy.newest().unwrap();
+            let text = fs::read_to_string(kept.join("work/shop.db")).unwrap();
+            assert_eq!((text, manifest.next.0), (position.to_string(), position.0));
+            assert!(copy.contains(&manifest.version));
+        }
+    });
+    let last = source.copy_to(&KeptStates::beside(&folder.path().join("last/program"))).unwrap();
+    assert_eq!(last, CopiedVersions { versions: 1, kept: Some(Position(11)) });
 }

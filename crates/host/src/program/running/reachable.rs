@@ -2,15 +2,17 @@
 //!
 //! The tracer closes them. Without it, only the operator can, who therefore gets a warning.
 
-use super::{Mechanism, Notice, NoticeBoard, Preamble, descendants::process_tree, port_range};
-use crate::listener::{self, Listener, TCP, UDP};
+use crate::{
+    listener::{self, Listener, TCP, UDP},
+    program::{Mechanism, Notice, NoticeBoard, Preamble, descendants::process_tree, port_range},
+};
 use quorate_client::Endpoint;
 use std::{cell::LazyCell, collections::BTreeSet, fs, time::Duration};
 
 const EXTERNAL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Returns a notice for each such port of the processes below a guard. `port` gets the requests.
-pub(super) fn open_ports(guard: i32, port: u16, rules: &Preamble) -> BTreeSet<Notice> {
+pub(crate) fn open_ports(guard: i32, port: u16, rules: &Preamble) -> BTreeSet<Notice> {
     let is_traced = rules.has(Mechanism::Trace);
     let own = LazyCell::new(|| sockets_below(guard));
     let mut found = BTreeSet::new();

@@ -1,0 +1,157 @@
+//! Lists, hashes, compares and copies the entries of folders.
+
+use super::{
+    PYTHON_CACHE,
+    copying::{Holes, copy_file, hole_bytes},
+};
+use crate::program::{FilesError, files};
+use quorate_proof::sha256;
+use quorate_system::files::short;
+use quorate_types::Digest;
+use ring::digest::{Context, SHA256};
+use std::{
+    fs::{self, File},
+    io::{self, BufRead as _, BufReader, Read as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{PermissionsExt as _, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+/// Returns the kind and the hash of one entry of a version.
+pub(crate) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
+    let path = &short(path)?;
+    let metadata = path.symlink_metadata()?;
+    Ok(if metadata.is_symlink() {
+        let target = fs::read_link(path)?;
+        let target = if target.is_absolute() { PathBuf::new() } else { target };
+        ('l', sha256(target.as_os_str().as_bytes()))
+    } else if metadata.is_dir() {
+        ('d', Digest::ZERO)
+    } else {
+        let is_executable = metadata.permissions().mode() & 0o100 != 0;
+        (if is_executable { 'x' } else { 'f' }, hash_file(path)?)
+    })
+}
+
+/// Hashes a file without reading all of it into memory.
+pub(crate) fn hash_file(path: &Path) -> io::Result<Digest> {
+    // Without the processor's SHA instructions, this library is the faster one.
+    let (mut hash, mut file) =
+        (Context::new(&SHA256), BufReader::with_capacity(64 << 10, File::open(short(path)?)?));
+    while !file.fill_buf()?.is_empty() {
+        hash.update(file.buffer());
+        file.consume(file.buffer().len());
+    }
+    hash.finish().as_ref().try_into().map(Digest).map_err(io::Error::other)
+}
+
+/// Lists the files and links below a folder, relative to it.
+pub(crate) fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    list_entries(folder, false)
+}
+
+pub(crate) fn list_entries(folder: &Path, with_folders: bool) -> io::Result<Vec<PathBuf>> {
+    let (mut found, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    while let Some(parent) = folders.pop() {
+        for entry in fs::read_dir(folder.join(&parent))? {
+            let entry = entry?;
+            let path = parent.join(entry.file_name());
+            match entry.file_type()?.is_dir() {
+                true if entry.file_name() == PYTHON_CACHE => {}
+                true => {
+                    found.extend(with_folders.then(|| path.clone()));
+                    folders.push(path);
+                }
+                false => found.push(path),
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns whether both paths are equal files, or links with the same target.
+pub(crate) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
+    let (Ok(one), Ok(other)) = (&short(one), &short(other)) else { return Ok(false) };
+    let (Ok(a), Ok(b)) = (one.symlink_metadata(), other.symlink_metadata()) else {
+        return Ok(false);
+    };
+    Ok(match (a.is_symlink(), b.is_symlink()) {
+        (true, true) => {
+            // The version's link may have been repaired since the program's was copied from it.
+            let (a, b) = (fs::read_link(one)?, fs::read_link(other)?);
+            a == b || a.is_absolute() && b.is_absolute() && a.exists() && !b.exists()
+        }
+        (false, false) if a.is_file() && b.is_file() && a.len() == b.len() => {
+            have_equal_bytes(one, other, a.len())?
+        }
+        _ => false,
+    })
+}
+
+fn have_equal_bytes(one: &Path, other: &Path, length: u64) -> io::Result<bool> {
+    const PART_BYTES: u64 = 64 << 10;
+    let (mut files, mut parts) = ([File::open(one)?, File::open(other)?], [Vec::new(), Vec::new()]);
+    for offset in (0..length).step_by(PART_BYTES as usize) {
+        for (file, part) in files.iter_mut().zip(&mut parts) {
+            part.resize(PART_BYTES.min(length - offset) as usize, 0);
+            file.read_exact(part)?;
+        }
+        if parts[0] != parts[1] {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Copies everything below a folder. There is no size limit, because it is the service's state.
+pub(crate) fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+    let mut folders = vec![(from.to_owned(), to.to_owned())];
+    let mut created = Vec::new();
+    while let Some((from, to)) = folders.pop() {
+        fs::create_dir_all(short(&to)?)?;
+        for entry in fs::read_dir(short(&from)?)? {
+            let entry = entry?;
+            let (path, copied) = (from.join(entry.file_name()), to.join(entry.file_name()));
+            match entry.file_type()?.is_dir() {
+                true => folders.push((path, copied)),
+                false => copy_entry(&path, &copied)?,
+            }
+        }
+        created.push((to, short(&from)?.metadata()?.permissions()));
+    }
+    // Permissions come last, because a program may have locked itself out of a folder.
+    created
+        .into_iter()
+        .rev()
+        .try_for_each(|(to, permissions)| fs::set_permissions(short(&to)?, permissions))
+}
+
+/// Copies a file or a link. Anything else, such as a socket, is skipped.
+pub(crate) fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+    let bytes = hole_bytes(&short(from)?.symlink_metadata()?);
+    copy_entry_with(from, to, Holes::decide(0, bytes, to))
+}
+
+/// Like [`copy_entry`], which keeps holes only if their filling cannot fit.
+pub(crate) fn copy_entry_with(from: &Path, to: &Path, holes: Holes) -> io::Result<()> {
+    let (from, to) = (&short(from)?, &short(to)?);
+    let metadata = from.symlink_metadata()?;
+    if metadata.is_symlink() {
+        symlink(fs::read_link(from)?, to)?;
+    } else if metadata.is_file() {
+        copy_file((from, &metadata), to, holes)?;
+        files::set_time(to, metadata.modified()?)?;
+    }
+    Ok(())
+}
+
+/// Makes everything on the folder's file system durable.
+pub(crate) fn sync_all(folder: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(folder)?)?)
+}
+
+pub(crate) fn remove(folder: &Path) -> Result<(), FilesError> {
+    files::remove_all(folder).map_err(FilesError::at(folder))
+}

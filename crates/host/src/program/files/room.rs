@@ -1,0 +1,41 @@
+//! Measures the free space of a disk.
+
+use std::path::Path;
+
+/// An amount of disk space. A file system that does not tell has the largest values.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Room {
+    pub(crate) bytes: u64,
+    pub(crate) files: u64,
+}
+
+impl Room {
+    pub(crate) const UNKNOWN: Self = Self { bytes: u64::MAX, files: u64::MAX };
+
+    /// Returns what is free on the disk of a path, which need not exist yet.
+    pub(crate) fn of(path: &Path) -> Self {
+        Self::free_and_total(path).0
+    }
+
+    pub(crate) fn free_and_total(path: &Path) -> (Self, Self) {
+        let (mut free, mut total) = (Self::UNKNOWN, Self::UNKNOWN);
+        if let Some(disk) = path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()) {
+            if disk.f_blocks > 0 {
+                free.bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+                total.bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
+            }
+            if disk.f_files > 0 {
+                (free.files, total.files) = (disk.f_favail, disk.f_files);
+            }
+        }
+        (free, total)
+    }
+
+    pub(crate) fn is_below(self, needed: Self) -> bool {
+        self.bytes < needed.bytes || self.files < needed.files
+    }
+
+    pub(crate) fn map(self, scale: impl Fn(u64) -> u64) -> Self {
+        Self { bytes: scale(self.bytes), files: scale(self.files) }
+    }
+}

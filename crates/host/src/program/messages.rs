@@ -1,0 +1,58 @@
+//! What a replica tells the guard and the tracer.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_types::{Digest, UnixMillis};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, path::PathBuf};
+
+/// Every message has this length, and is written at once. So no read splits one.
+pub(crate) const MESSAGE_BYTES: usize = 48;
+
+/// What the tracer has to know about a program. `ps` shows it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct TracedProgram {
+    /// The port on which it really listens.
+    pub(crate) port: u16,
+    /// The port on which it believes that it does.
+    pub(crate) seen_port: u16,
+    /// The real ports for its other listeners, and the seen ports that get one from the start.
+    pub(crate) spare_ports: Vec<u16>,
+    pub(crate) own_ports: BTreeSet<u16>,
+    pub(crate) gate_port: Option<u16>,
+    pub(crate) edits_go: bool,
+    pub(crate) clock_file: Option<PathBuf>,
+    /// Where to report the machine's files that it uses.
+    pub(crate) opened: Option<PathBuf>,
+    /// The folders that it may write to, as it sees them, with names that are equal everywhere.
+    pub(crate) folders: Vec<(PathBuf, String)>,
+    /// Whether the files of its root get equal attributes too.
+    pub(crate) names_root: bool,
+    /// The edition of its version.
+    pub(crate) edition: u8,
+}
+
+/// A message on the pipe to the guard or to init.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy)]
+pub(crate) enum GuardMessage {
+    /// A traced program may start, with this secret for its randomness.
+    Start(Option<[u8; 32]>),
+    /// A request with this seed and time begins.
+    Begin(Digest, UnixMillis),
+    /// Reads begin that the log does not hold. They leave no trace in later values.
+    BeginReads(Digest, UnixMillis),
+    /// Time and randomness are real until the next request.
+    End,
+    /// Once the pipe closes, the program gets this long to exit.
+    Save { grace_ms: u64 },
+    /// Whether the following requests are executed for the first time. At first they are not.
+    Live(bool),
+}
+
+impl GuardMessage {
+    pub(crate) fn encode(self) -> [u8; MESSAGE_BYTES] {
+        let mut bytes = [0; MESSAGE_BYTES];
+        // The longest message has 41 bytes.
+        let _ = borsh::to_writer(&mut bytes[..], &self);
+        bytes
+    }
+}

@@ -1,0 +1,144 @@
+//! Says which program to run, and how.
+
+pub(super) mod exceptions;
+pub(super) mod readiness;
+
+use super::{
+    Mechanism, NoticeBoard, Preamble, files::file_times::FileTimes, rules::mechanism::AGREED_HOME,
+};
+use crate::agreed::AgreedValues;
+use exceptions::{Author, SandboxExceptions};
+use quorate_types::Index;
+use readiness::Readiness;
+use std::{
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+use tracing::info;
+
+/// Which program to run, and how.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ProgramPlan {
+    /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced. It may begin with
+    /// a [`Preamble`].
+    pub command: String,
+    /// The value of `{i}`.
+    pub number: u16,
+    /// The folder of which the program gets a working copy. Without it, the folder starts empty.
+    pub files: Option<PathBuf>,
+    /// The archive of the first version's root.
+    pub root: Option<PathBuf>,
+    /// The file with the first version's variables.
+    pub env_file: Option<PathBuf>,
+    /// The files that earlier versions left. They are merged with `files`.
+    pub inherits: Option<InheritedFiles>,
+    /// The program's private folder, which holds everything that it writes.
+    pub home: PathBuf,
+    /// The files and folders that the program may not read, even inside an open folder.
+    pub closed: Vec<PathBuf>,
+    /// The closed folders whose links lead to further closed paths.
+    pub secret_folders: SecretFolders,
+    /// The TCP ports that the program may not connect to.
+    pub closed_ports: Vec<u16>,
+    /// In the session tier, the loopback port that leads to the gate.
+    pub gate_port: Option<u16>,
+    /// Where the tracer's notices go.
+    pub notices: NoticeBoard,
+    /// Where the machine's files that it uses are recorded.
+    pub system: Option<SystemWatch>,
+    /// Who has chosen the command line and the files.
+    pub author: Author,
+    /// The operator's exceptions from the sandbox.
+    pub exceptions: SandboxExceptions,
+    /// Additional environment variables. They override the default ones.
+    pub variables: Vec<(String, String)>,
+    /// The time and randomness that all instances share. `None` without a common secret.
+    pub agreed: Option<AgreedValues>,
+    /// How long the program may take to listen and to report that it is ready.
+    pub start_timeout: Duration,
+    /// How long the program may take to save, and what happens if it takes longer.
+    pub saving: Saving,
+    /// How to tell that the program is ready.
+    pub readiness: Readiness,
+    /// The number of log entries between checkpoints, at which the program restarts with the files
+    /// that it wrote. `None` for a program that keeps any state in memory. With a layer 2, the
+    /// layer decides on checkpoints instead. A version's own interval overrides this one.
+    pub checkpoint_entries: Option<u64>,
+}
+
+impl ProgramPlan {
+    /// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
+    pub(crate) fn has_checkpoint(&self, interval: Option<u64>, since: Index, next: Index) -> bool {
+        let Some(interval @ 1..) = interval else { return false };
+        next.0 / interval > since.0 / interval || next > since && self.restarts_at(next)
+    }
+
+    /// Whether a split or a recovery is known to restart the program before this entry.
+    pub(crate) fn restarts_at(&self, next: Index) -> bool {
+        self.agreed.as_ref().is_some_and(|agreed| agreed.epochs.restarts_at(next))
+    }
+
+    /// Returns the rules under which the program runs.
+    #[must_use]
+    pub fn rules(&self) -> Preamble {
+        Preamble::of(&self.command)
+    }
+
+    /// Returns the path at which the program sees its private folder.
+    pub(crate) fn seen_home(&self) -> &Path {
+        if self.rules().has(Mechanism::Namespaces) { Path::new(AGREED_HOME) } else { &self.home }
+    }
+
+    /// Returns the command line as the operator wrote it.
+    pub(crate) fn line(&self) -> &str {
+        Preamble::split(&self.command).map_or(&self.command, |it| it.1)
+    }
+
+    pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
+        let times = FileTimes::watch(&self.home, start, self.rules().edition);
+        let times =
+            times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;
+        Some(if self.rules().folder { times.with_user_home(&self.home) } else { times })
+    }
+}
+
+/// The operator's settings for saving.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Saving {
+    /// The time from `SIGTERM` to `SIGKILL` in the first attempt.
+    pub timeout: Duration,
+    /// The version, in hex, whose files are kept even if it is killed or fails.
+    pub keep_killed: Option<String>,
+}
+
+impl Default for Saving {
+    fn default() -> Self {
+        Self { timeout: Duration::from_secs(60), keep_killed: None }
+    }
+}
+
+/// Where a start of a stored version records the machine's files.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SystemWatch {
+    /// The version's folder.
+    pub(crate) folder: PathBuf,
+    pub(crate) start: Index,
+}
+
+/// The closed folders in which operators may place links to other disks, or to a store of secrets.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct SecretFolders {
+    /// Every link below these counts.
+    pub keys: Vec<PathBuf>,
+    /// Only links directly in these count, because a program controls deeper ones.
+    pub data: Vec<PathBuf>,
+}
+
+/// The files that a program inherits from its earlier runs.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct InheritedFiles {
+    /// The folder of the kept state.
+    pub(crate) kept: PathBuf,
+    /// The files that were shipped with the previous version, or `None` if no files were kept.
+    pub(crate) shipped: Option<PathBuf>,
+}

@@ -1,0 +1,106 @@
+//! Tells operators under which rules a version runs, and what its checkpoints may lose.
+
+use super::{Preamble, notices::Notices, states::KeptStates, versions::NOTICES_FILE};
+use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
+use quorate_types::Digest;
+use std::fs;
+use tracing::warn;
+
+/// The file that says why the last switch may have lost writes.
+const NOT_SAVED_FILE: &str = "not-saved";
+
+const NOT_SAVED: &str = "program-not-saved";
+
+/// The file that marks a version that has saved without an error.
+const CLEAN_STOP_FILE: &str = "stopped-cleanly";
+
+const OLD_RULES: &str = "program-old-folder-rules";
+
+const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files and reset file \
+    times; upgrade all members, and then run `quorate deploy --agree folder --run .. --files ..`";
+
+const OLD_EDITION: &str = "program-old-edition";
+
+const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
+    random values; upgrade all members, and then run \
+    `quorate deploy --edition 3 --run .. --files ..`";
+
+const EDITION_1_REASON: &str = "one GET that times out can keep the program from ever restarting; \
+    upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
+
+const EDITION_2_REASON: &str = "checkpoints lose files named *.pid, and can keep a failed save; \
+    upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
+
+/// Logs a warning if a version that starts has outdated rules.
+pub(crate) fn warn_of_old_rules(store: &KeptStates, version: &Digest) {
+    for ProgramWarning { code, reason } in store.rules_of(version).iter().flat_map(outdated) {
+        warn!(code, "{reason}");
+    }
+}
+
+/// Records and logs why the program has not saved at the last switch. Gateways publish the
+/// reason, so it must not quote the program.
+pub(crate) fn note_not_saved(store: &KeptStates, reason: &str) {
+    warn!(code = NOT_SAVED, "{reason}");
+    // The file only feeds the status, so its errors must not fail the switch.
+    let _ = fs::write(store.path().join(NOT_SAVED_FILE), reason);
+}
+
+/// Records that a version has saved without an error.
+pub(crate) fn note_clean_stop(store: &KeptStates, version: &Digest) {
+    // The next switch repeats both.
+    let _ = fs::remove_file(store.path().join(NOT_SAVED_FILE));
+    let _ = fs::File::create_new(store.folder(version).join(CLEAN_STOP_FILE));
+}
+
+/// Whether a version has ever done so here.
+pub(crate) fn has_stopped_cleanly(store: &KeptStates, version: &Digest) -> bool {
+    store.folder(version).join(CLEAN_STOP_FILE).exists()
+}
+
+fn has_files(store: &KeptStates, version: &Digest) -> bool {
+    fs::read_dir(store.folder(version).join("files")).is_ok_and(|mut files| files.next().is_some())
+}
+
+/// Returns what a status page says about the running version.
+pub fn status(store: &KeptStates, version: Option<Digest>, audience: Audience) -> ProgramRules {
+    let rules = version.and_then(|it| store.rules_of(&it));
+    let not_saved = fs::read_to_string(store.path().join(NOT_SAVED_FILE)).ok();
+    let not_saved = not_saved.map(|reason| warning(NOT_SAVED, &reason));
+    let notices =
+        version.iter().flat_map(|it| Notices::read(&store.folder(it).join(NOTICES_FILE)).0);
+    let mut warnings: Vec<_> = rules.iter().flat_map(outdated).chain(not_saved).collect();
+    warnings.extend(notices.filter_map(|notice| notice.warning(audience)));
+    warnings.dedup();
+    warnings.extend(store.damage_warnings().chain(store.repair_warning()));
+    let rules = rules.unwrap_or_default();
+    let dropped = rules.volatile.iter().flatten().map(|name| format!("--volatile-field {name}"));
+    let replace = rules.replace.iter().flatten().map(ToString::to_string).chain(dropped).collect();
+    let first = store.first_hashes();
+    ProgramRules {
+        first_version: first.map(|first| first.version.to_string()),
+        first_files: first.map(|first| first.files.to_string()),
+        agree: rules.names(),
+        checkpoint_entries: None,
+        has_files: version.is_some_and(|version| has_files(store, &version)),
+        edition_max: Preamble::NEWEST.edition,
+        replace,
+        warnings,
+    }
+}
+
+/// Returns a warning for each fix that these rules lack.
+fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
+    let folder = (!rules.folder).then(|| warning(OLD_RULES, OLD_RULES_REASON));
+    let edition = match rules.edition {
+        0 => Some(warning(OLD_EDITION, OLD_EDITION_REASON)),
+        1 => Some(warning(OLD_EDITION, EDITION_1_REASON)),
+        2 => Some(warning(OLD_EDITION, EDITION_2_REASON)),
+        _ => None,
+    };
+    folder.into_iter().chain(edition)
+}
+
+fn warning(code: &str, reason: &str) -> ProgramWarning {
+    ProgramWarning { code: code.to_owned(), reason: reason.to_owned() }
+}

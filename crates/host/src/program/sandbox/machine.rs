@@ -1,0 +1,66 @@
+//! Checks that this machine offers what a version needs.
+
+use super::Probe;
+use crate::program::{
+    FilesError, KernelFeatures, Mechanism, Preamble, ProgramError, files, versions::ProgramVersions,
+};
+use quorate_system::locked;
+use std::{collections::BTreeMap, fs, io, sync::Mutex};
+
+impl Mechanism {
+    /// Checks that this machine offers the mechanism. The first call takes a few milliseconds.
+    pub fn check(self) -> Result<(), ProgramError> {
+        self.check_in(Preamble::NEWEST.edition)
+    }
+
+    /// Like [`Self::check`], for a version of any edition.
+    pub fn check_in(self, edition: u8) -> Result<(), ProgramError> {
+        static REFUSALS: Mutex<BTreeMap<(Mechanism, bool), Option<String>>> =
+            Mutex::new(BTreeMap::new());
+        let maps_user = self == Self::Namespaces && edition >= 2;
+        let mut refusals = locked(&REFUSALS);
+        let refusal = match refusals.get(&(self, maps_user)) {
+            Some(known) => known.clone(),
+            None => self.probe(maps_user).map_err(|error| ProgramError::Start {
+                command: format!("a probe of {}", self.name()),
+                reason: error.to_string(),
+            })?,
+        };
+        refusals.insert((self, maps_user), refusal.clone());
+        refusal.map_or(Ok(()), |reason| Err(ProgramError::Missing { mechanism: self, reason }))
+    }
+
+    /// Returns why the system refuses the mechanism, if it does.
+    fn probe(self, maps_user: bool) -> io::Result<Option<String>> {
+        let probe = match (self, KernelFeatures::get()?.why_no_mounts()) {
+            (Self::Trace | Self::Java | Self::Go, _) => Probe::Trace,
+            (Self::Namespaces, Some(reason)) => return Ok(Some(reason.to_owned())),
+            (Self::Namespaces, None) => Probe::EqualNamespaces { maps_user },
+            (Self::FixedAddresses, _) => Probe::FixedAddresses,
+            (Self::Offline, _) if KernelFeatures::get()?.limits_ports() => return Ok(None),
+            (Self::Offline, _) => return Ok(Some("Landlock cannot limit ports".to_owned())),
+        };
+        Ok(probe.run_in_child()?.err())
+    }
+}
+
+impl Preamble {
+    /// Checks that this machine offers all mechanisms, and enough descriptors.
+    pub fn check_machine(&self) -> Result<(), ProgramError> {
+        self.check_descriptors()?;
+        self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_in(self.edition))
+    }
+}
+
+impl ProgramVersions {
+    /// Checks that an image could write to this store's file system.
+    pub fn check_overlay(&self) -> Result<(), FilesError> {
+        let probe = || {
+            let folder = self.unfinished_folder()?;
+            fs::create_dir(&folder)?;
+            let outcome = Probe::Image.run_in_child_at(Some(&folder));
+            files::remove_written(&folder).and(outcome)?.map(drop).map_err(io::Error::other)
+        };
+        probe().map_err(FilesError::at(self.path()))
+    }
+}

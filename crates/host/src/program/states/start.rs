@@ -1,0 +1,149 @@
+//! Finds the point in the log from which an instance starts.
+
+use super::{
+    KeptStates,
+    kept_layer::{self, KeptLayer},
+    switch::Manifest,
+};
+use crate::program::{FilesError, ProgramPlan, plan::InheritedFiles};
+use quorate_replica::instance::FIRST_INDEX;
+use quorate_rollup::units::Position;
+use quorate_types::{Digest, Index, UnixMillis};
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+/// The point in the log from which an instance starts.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct StartPoint {
+    /// Everything before this entry was executed.
+    pub(crate) next: Index,
+    /// The version that executes the following requests.
+    pub(crate) version: Digest,
+    /// The agreed time at this point, or `None` at genesis.
+    pub(super) time: Option<UnixMillis>,
+    /// The state that earlier runs left, or `None` at genesis.
+    pub(super) kept: Option<KeptState>,
+}
+
+impl StartPoint {
+    pub(crate) fn genesis(version: Digest) -> Self {
+        Self { next: FIRST_INDEX, version, time: None, kept: None }
+    }
+
+    /// Reads the layer 2 at this point. Returns `None` at genesis.
+    pub(crate) fn read_layer(&self) -> Result<Option<KeptLayer>, FilesError> {
+        let read = |folder| KeptLayer::read(folder, self.next).map_err(FilesError::at(folder));
+        self.kept.as_ref().map(|kept| read(&kept.folder)).transpose()
+    }
+
+    /// Returns the seed of a program that resumes here. With a layer 2 it names the position,
+    /// because a sequencer does not know the entry.
+    pub(super) fn seed(&self) -> String {
+        match self.kept.as_ref().and_then(|kept| kept.position) {
+            Some(position) => format!("position {position}"),
+            None => format!("entry {}", self.next),
+        }
+    }
+}
+
+/// The instance's files before an entry.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct KeptState {
+    pub(super) folder: PathBuf,
+    /// Tells the folder from one that replaces it.
+    inode: Option<u64>,
+    pub(super) shipped: Option<Digest>,
+    /// The position of the next record, on a chain with a layer 2.
+    position: Option<Position>,
+}
+
+impl KeptStates {
+    /// Returns the version that the configuration names, as far as it may still change.
+    pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
+        self.choose_first(plan, || self.has_kept_state())
+    }
+
+    /// Returns the point from which the instance starts: the newest kept state, or else genesis
+    /// with the version that the configuration names.
+    pub(crate) fn start_point(&self, plan: &ProgramPlan) -> Result<StartPoint, FilesError> {
+        let Some((Manifest { next, time, version, shipped }, folder)) = self.newest() else {
+            return self.first_version(plan).map(StartPoint::genesis);
+        };
+        if !self.is_complete(&version) {
+            // After a lost disk, the configuration may name the missing version.
+            self.first_version(plan)?;
+            self.derive(&version)?;
+        }
+        let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
+        let kept = Some(KeptState { inode: inode_of(&folder), folder, shipped, position });
+        Ok(StartPoint { next, version, time: Some(time), kept })
+    }
+
+    /// Like [`Self::start_point`], but reuses a kept state that is still the newest. So waiting for
+    /// a missing version does not copy the configured files again and again.
+    pub(crate) fn refresh_start_point(
+        &self,
+        previous: Option<StartPoint>,
+        plan: &ProgramPlan,
+    ) -> Result<StartPoint, FilesError> {
+        let current = previous.filter(|start| start.kept.is_some() && self.is_newest(start));
+        current.map_or_else(|| self.start_point(plan), Ok)
+    }
+
+    /// Returns whether no state was kept or adopted since this point was read.
+    pub(crate) fn is_newest(&self, start: &StartPoint) -> bool {
+        let newest = self.newest().map(|(manifest, folder)| (manifest.next, folder));
+        newest == start.kept.as_ref().map(|kept| (start.next, kept.folder.clone()))
+            && !self.has_discarded(start)
+    }
+
+    /// Returns whether the state of this point was discarded, because it was damaged or a quorum
+    /// contradicted it.
+    pub(crate) fn has_discarded(&self, start: &StartPoint) -> bool {
+        let Some(kept) = &start.kept else { return false };
+        let is_gone = matches!(kept.folder.join("note").try_exists(), Ok(false));
+        let is_replaced =
+            inode_of(&kept.folder).zip(kept.inode).is_some_and(|(now, then)| now != then);
+        is_replaced || is_gone && !self.has_reached(start.next)
+    }
+
+    /// Returns the plan to start the program from this point, or `None` if the version is missing.
+    pub(crate) fn plan(&self, start: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
+        let files = |version: &Digest| self.folder(version).join("files");
+        let inherits = start.kept.as_ref().map(|kept| InheritedFiles {
+            kept: kept.folder.clone(),
+            shipped: kept.shipped.as_ref().map(files),
+        });
+        let agreed = plan.agreed.clone().map(|agreed| match start.time {
+            Some(time) => agreed.resuming_at(start.seed(), time).in_epoch_before(start.next),
+            None => agreed,
+        });
+        Some(ProgramPlan { inherits, agreed, ..self.plan_of(&start.version, start.next, plan)? })
+    }
+
+    /// Returns the running version's interval, if it or the configuration has one, even 0.
+    pub fn stated_interval(&self, configured: Option<u64>) -> Option<u64> {
+        let rules = self.newest().and_then(|(manifest, _)| self.rules_of(&manifest.version));
+        rules.and_then(|rules| rules.checkpoint_entries).or(configured)
+    }
+
+    /// Whether all peers understand messages about states.
+    pub fn announces_states(&self, configured: Option<u64>) -> bool {
+        let running = self.newest().map(|(manifest, _)| manifest.version).or(self.stored_first());
+        let rules = running.and_then(|version| self.rules_of(&version)).unwrap_or_default();
+        rules.checkpoint_entries.or(configured).is_some()
+            || rules.again.is_some()
+            || rules.edition >= 2
+    }
+
+    /// Whether the newest kept state belongs to a version that is missing here.
+    pub fn lacks_running_version(&self) -> bool {
+        self.newest().is_some_and(|(manifest, _)| !self.contains(&manifest.version))
+    }
+}
+
+fn inode_of(folder: &Path) -> Option<u64> {
+    folder.metadata().ok().map(|metadata| metadata.ino())
+}

@@ -1,0 +1,144 @@
+//! Keeps the files of a program that has stopped for a checkpoint or a deployment.
+
+use super::{
+    COMMITTING, KEPT_PREFIX, KeptStates, StartPoint, folder::FolderIndex, kept_layer::KeptLayer,
+    packed::BY_FILE_MARK, retire::lock_folder, stamps::HashCache,
+};
+use crate::program::{
+    FilesError, Preamble,
+    files::{self, entries::sync_all},
+};
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_system::{
+    files::{make_folder, write},
+    locked,
+};
+use quorate_types::{Digest, Index, UnixMillis, Wire as _};
+use std::{fs, io, path::Path};
+
+/// The state that a switch keeps.
+#[derive(Debug)]
+pub(crate) struct NextState {
+    /// Everything before this entry was executed.
+    pub(crate) next: Index,
+    /// The time at which the program resumes.
+    pub(crate) time: UnixMillis,
+    /// The version that executes the following requests.
+    pub(crate) version: Digest,
+    /// The layer, on a chain with a layer 2.
+    pub(crate) layer: Option<KeptLayer>,
+}
+
+/// The record that describes and commits a [`KeptState`].
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub(super) struct Manifest {
+    pub(super) next: Index,
+    pub(super) time: UnixMillis,
+    pub(super) version: Digest,
+    /// The version whose shipped files are in the folder, or `None` if no files were kept.
+    pub(super) shipped: Option<Digest>,
+}
+
+impl KeptStates {
+    /// Keeps a state. `has_executed` says whether the program has executed a request since `start`.
+    /// If so, its folder is moved into the kept state. Otherwise it leaves nothing, and the files
+    /// of `start` carry over. The program must have exited.
+    ///
+    /// # Errors
+    /// [`FilesError`]. Then `start` is still valid.
+    pub(crate) fn switch(
+        &self,
+        home: &Path,
+        start: &StartPoint,
+        has_executed: bool,
+        state: &NextState,
+    ) -> Result<(), FilesError> {
+        let NextState { next, time, version, ref layer } = *state;
+        let _committing = locked(&COMMITTING);
+        // This state or a later one was fetched while the instance was catching up.
+        if self.has_reached(next) {
+            return self.remove_older_states();
+        }
+        // The instance's files come from a wrong state, so it must replay.
+        if self.has_discarded(start) {
+            return Ok(());
+        }
+        let lock = start.kept.as_ref().map(|kept| lock_folder(&kept.folder)).transpose()?;
+        let folder = match &start.kept {
+            Some(kept) if !has_executed => kept.folder.clone(),
+            _ => self.path().join(format!("{KEPT_PREFIX}{next}")),
+        };
+        let to_error = FilesError::at(&folder);
+        let shipped = match &start.kept {
+            _ if has_executed => {
+                files::wait_for_previous(home)?;
+                self.remove_kept(&folder)?;
+                make_folder(&folder).map_err(&to_error)?;
+                for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
+                    fs::rename(from, folder.join(to)).map_err(&to_error)?;
+                }
+                self.write_index(home, &folder, start).map_err(&to_error)?;
+                Some(start.version)
+            }
+            Some(kept) => kept.shipped,
+            None => {
+                self.remove_kept(&folder)?;
+                make_folder(&folder).map_err(&to_error)?;
+                None
+            }
+        };
+        layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
+        write_manifest(&folder, &Manifest { next, time, version, shipped })?;
+        drop(lock);
+        self.drop_replaced_roots([&start.version, &version]);
+        self.remove_older_states()
+    }
+
+    /// Describes the folders that a program has left, if its version has the rule `folder`.
+    fn write_index(&self, home: &Path, kept: &Path, start: &StartPoint) -> io::Result<()> {
+        let version = self.folder(&start.version);
+        let rules = Preamble::of(&fs::read_to_string(version.join("line"))?);
+        if !rules.folder {
+            return Ok(());
+        }
+        if rules.edition >= 2 {
+            fs::write(kept.join(BY_FILE_MARK), "")?;
+        }
+        // Without stamps, the files are read.
+        let _ = fs::rename(files::stamps(home), files::stamps(kept));
+        let previous = start.kept.as_ref().map(|it| FolderIndex::read(&it.folder)).transpose()?;
+        FolderIndex::scan(
+            kept,
+            &version.join("files"),
+            previous.flatten().unwrap_or_default(),
+            HashCache::of_shipped(home),
+            rules.edition,
+        )
+    }
+
+    /// Creates the store of a replica whose instance wrote `shop.db` and was kept before `next`.
+    #[cfg(any(test, feature = "fixtures"))]
+    pub fn kept_for_test(home: &Path, next: u64, text: &str) -> Self {
+        let versions = Self::beside(home);
+        for folder in [files::work(home), files::user_home(home)] {
+            fs::create_dir_all(folder).unwrap();
+        }
+        fs::write(files::work(home).join("shop.db"), text).unwrap();
+        let (version, _) = versions.add("run", None).unwrap();
+        let start = StartPoint::genesis(version);
+        let state = NextState { next: Index(next), time: UnixMillis(next), version, layer: None };
+        versions.switch(home, &start, true, &state).unwrap();
+        versions.pack_newest().unwrap();
+        versions
+    }
+}
+
+pub(super) fn read_manifest(folder: &Path) -> Option<Manifest> {
+    Manifest::from_wire(&fs::read(folder.join("note")).ok()?, 256).ok()
+}
+
+/// Commits a state, after making all its files durable.
+pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
+    sync_all(folder).map_err(FilesError::at(folder))?;
+    write(&folder.join("note"), manifest.to_wire()).map_err(FilesError::at(folder))
+}

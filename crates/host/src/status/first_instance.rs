@@ -1,0 +1,80 @@
+//! What the first instance tells the read instance, which copies its starts.
+
+use super::pacing::{PAUSE_MAX, Pacing};
+use crate::program::ProgramPlan;
+use quorate_replica::difference::Parts;
+use quorate_system::locked;
+use quorate_types::{Call, Index};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, atomic::AtomicU8},
+    time::Duration,
+};
+use tokio::{sync::watch, time::Instant};
+
+/// One start of the first instance.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Start {
+    pub(crate) plan: ProgramPlan,
+    pub(crate) next: Index,
+    /// How often the files that a plan names had been replaced by then.
+    replacements: u64,
+}
+
+/// What the first instance publishes: its start, and the size of the log up to which that holds.
+#[derive(Debug, Default)]
+pub(crate) struct FirstInstance {
+    pub(crate) state: watch::Sender<(Option<Arc<Start>>, u64)>,
+    /// How often the read instance has answered a logged request differently after a read.
+    pub(crate) differences: AtomicU8,
+    pub(crate) lessons: Mutex<ReplayLessons>,
+}
+
+/// What replays from the current start have needed.
+#[derive(Debug, Default)]
+pub(crate) struct ReplayLessons {
+    pub(crate) pacing: Pacing,
+    /// The longest pause after every write.
+    pub(crate) pause_limit: Duration,
+    /// How often the read instance has differed before its first read.
+    failures: u32,
+    /// The entries whose differences operators have accepted.
+    pub(crate) accepted: BTreeMap<Index, Parts>,
+    /// The entries that the first instance did not execute, because they crash it.
+    pub(crate) skipped: BTreeSet<Index>,
+    /// How long it waited after its start. Both kinds of entry could hide that it was not ready.
+    pub(crate) wait: Duration,
+}
+
+impl ReplayLessons {
+    pub(crate) fn pause_before(&mut self, call: &Call) -> Option<Duration> {
+        self.pacing.pause_before(call, self.pause_limit, Instant::now())
+    }
+
+    /// Each attempt of the read instance finds only one difference, so it soon paces all writes.
+    pub(crate) fn note_difference(&mut self, entry: Index) {
+        self.pacing.note_difference(entry);
+        self.failures = self.failures.saturating_add(1);
+        self.pause_limit = self.pause_limit.max(match self.failures {
+            ..3 => Duration::ZERO,
+            3 => PAUSE_MAX / 10,
+            4 => PAUSE_MAX,
+            _ => Duration::MAX,
+        });
+    }
+}
+
+impl FirstInstance {
+    pub(crate) fn publish_start(&self, plan: &ProgramPlan, next: Index, replacements: u64) {
+        let start = Some(Arc::new(Start { plan: plan.clone(), next, replacements }));
+        if self.state.borrow().0 != start {
+            *locked(&self.lessons) = ReplayLessons::default();
+            self.state.send_replace((start, next.0));
+        }
+    }
+
+    pub(crate) fn publish_reach(&self, size: Index) {
+        self.state
+            .send_if_modified(|(_, reach)| std::mem::replace(reach, size.0.max(*reach)) < size.0);
+    }
+}
