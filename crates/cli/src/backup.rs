@@ -7,7 +7,7 @@ pub(crate) mod capture;
 pub(crate) mod sequencer;
 pub(crate) mod states;
 
-use crate::{Console, Failure, audit::Overlay};
+use crate::{Console, Failure, overlay::Overlay};
 use quorate_config::Config;
 use quorate_ledger::Log;
 use quorate_node::{
@@ -15,10 +15,12 @@ use quorate_node::{
     backup::{BackupError, Folders},
 };
 use quorate_proof::Policy;
+use quorate_system::files::short;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 use std::{
     fmt, fs, io,
+    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -26,6 +28,12 @@ use std::{
 pub(crate) const FORMAT: &str = "quorate-backup/1";
 
 pub(crate) const MANIFEST_NAME: &str = "manifest.json";
+
+/// The folder of a program's versions and kept files. The manifest has one hash for all of it.
+const VERSIONS: &str = "versions";
+
+const NEW_BACKUP_HINT: &str = "run `quorate snapshot` again at a survivor, or pass a \
+    member's data/versions/state-ENTRY-HASH* to `quorate recover` with --trust-state";
 
 /// The size limit of a manifest. A backup has only about twenty files.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
@@ -229,8 +237,8 @@ fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<()
         let path = entry.path();
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type().map_err(|error| Failure::file(&path, &error))?;
-        if kind.is_dir() && name == sequencer::VERSIONS {
-            files.push(sequencer::hash_tree(&path, name)?);
+        if kind.is_dir() && name == VERSIONS {
+            files.push(hash_tree(&path, name)?);
         } else if kind.is_dir() && prefix.is_empty() {
             // The rest of a backup has only one level of folders.
             collect(&path, &format!("{name}/"), files)?;
@@ -258,11 +266,48 @@ pub(crate) fn failure(error: &BackupError) -> Failure {
     match error {
         BackupError::Exists(_) => Failure::usage(error.code(), error),
         BackupError::LacksState { .. } => {
-            Failure::failed(error.code(), error).hint(states::NEW_BACKUP_HINT)
+            Failure::failed(error.code(), error).hint(NEW_BACKUP_HINT)
         }
         _ if error.is_damage() => Failure::not_verified(error.code(), error),
         _ => Failure::failed(error.code(), error),
     }
+}
+
+/// Hashes everything below a folder: names, contents, executable bits and the targets of links.
+fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Failure> {
+    let (mut hash, mut bytes, mut waiting) = (Sha256::new(), 0, vec![PathBuf::new()]);
+    while let Some(name) = waiting.pop() {
+        let full_path = root.join(&name);
+        let failed = |error: io::Error| Failure::file(&full_path, &error);
+        let location = short(&full_path).map_err(failed)?;
+        let metadata = location.symlink_metadata().map_err(failed)?;
+        // Readers open the store's own files by name, and must not be led elsewhere.
+        let is_own = name.iter().count() <= 2 && !name.to_string_lossy().starts_with("kept-");
+        if is_own && !metadata.is_dir() && !metadata.is_file() {
+            let message = format!("{path}/{} is neither a file nor a folder", name.display());
+            return Err(Failure::not_verified("backup-damaged", message));
+        }
+        let (kind, value) = if metadata.is_dir() {
+            let entries = fs::read_dir(&location).map_err(failed)?;
+            let entries = entries.map(|entry| Ok(name.join(entry?.file_name())));
+            let mut entries = entries.collect::<io::Result<Vec<_>>>().map_err(failed)?;
+            entries.sort_unstable();
+            waiting.extend(entries);
+            (b'd', Vec::new())
+        } else if metadata.is_symlink() {
+            (b'l', fs::read_link(&location).map_err(failed)?.as_os_str().as_bytes().to_vec())
+        } else if metadata.is_file() {
+            let file = hash_file(location.to_path_buf(), String::new())?;
+            bytes += file.bytes;
+            let is_executable = metadata.permissions().mode() & 0o100 != 0;
+            (if is_executable { b'x' } else { b'f' }, file.sha256.into_bytes())
+        } else {
+            (b'?', Vec::new())
+        };
+        // Neither a name nor a value contains a zero byte.
+        hash.update([&[kind], name.as_os_str().as_bytes(), &[0], &value, &[0]].concat());
+    }
+    Ok(ManifestFile { path, bytes, sha256: format!("{:x}", hash.finalize()) })
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@
 //! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
 //! | `groups` | has the options for groups, selects one's policy, and asks for their status |
 //! | `sites` | describes the sites in a status |
-//! | `audit`, `backup` | check a whole log, and a backup's manifest |
+//! | `audit`, `backup`, `overlay` | check a log and a backup's manifest, and change neither |
 //! | `session` | holds what the commands of the session tier share |
 //!
 //! A command is a struct of arguments with `run(self, &Console) -> Result<Exit, Failure>`. One that
@@ -52,6 +52,8 @@ mod members;
 mod notices;
 #[cfg(target_os = "linux")]
 mod operations;
+#[cfg(target_os = "linux")]
+mod overlay;
 mod policies;
 mod program;
 mod runtime;

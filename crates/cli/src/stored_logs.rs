@@ -7,10 +7,10 @@ mod since;
 
 use crate::{
     Failure, Program,
-    audit::open_read_only,
     backup::{Manifest, list_files},
     command::Command,
     console::tests::json_lines,
+    overlay::open_read_only,
 };
 use clap::{FromArgMatches as _, Subcommand as _};
 use quorate_ledger::{FileDisk, Log, LogError, Owner, archive};

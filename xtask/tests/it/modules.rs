@@ -48,6 +48,11 @@ const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_
                               request_starts versions plan port error rules messages notices \
                               descendants files";
 
+/// The modules of `cli::audit`, likewise. All of them may use `backup`.
+const AUDIT_LAYERS: &str = "archive outsider report walk upstream program differences tiles source \
+                            folder sequencer summary exchanges signatures replay since evidence \
+                            finding";
+
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the
 /// crate's root.
 struct Module {
@@ -191,6 +196,21 @@ fn a_module_of_host_uses_only_the_modules_below_it() {
         refused(&host_modules(), is_allowed),
         "imports against the order of host's modules",
     );
+}
+
+#[test]
+fn audits_and_backups_use_only_the_modules_below_them() {
+    let layers = Vec::from_iter(AUDIT_LAYERS.split(' '));
+    let mut modules = modules("cli");
+    modules.iter_mut().for_each(|module| module.uses.truncate(module.production_uses));
+    let is_allowed = |from: &[String], to: &[String]| match (from, to) {
+        ([one, from @ ..], [other, to @ ..]) if other == "audit" => match one.as_str() {
+            "audit" => from.is_empty() || points_down(&layers, from, to),
+            name => !["backup", "overlay"].contains(&name),
+        },
+        _ => true,
+    };
+    assert_none(refused(&modules, is_allowed), "imports against the order of the audit's modules");
 }
 
 /// Outside `command/`, only the table of commands may name a command.

@@ -1,16 +1,20 @@
 //! Audits an archive: the self-verifying files that `quorate archive` or a replica wrote.
 
-use super::{AuditError, AuditResult, Finding, Replayer, Scope, report, walk::LogWalk};
+use super::{
+    evidence::witnessed,
+    finding::{AuditError, AuditResult, Finding},
+    report,
+    walk::{LogWalk, Replayer, Scope},
+};
 use crate::{Console, Exit, Failure};
 use indicatif::ProgressBar;
 use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},
 };
-use quorate_proof::{ChainRules, PolicyChain, Witnessed};
+use quorate_proof::{ChainRules, PolicyChain};
 use quorate_replica::entries::lacks_exchange;
 use quorate_service::Services;
-use quorate_types::{ReplicaId, StableCertificate};
 use std::{
     path::{Path, PathBuf},
     time::Instant,
@@ -91,21 +95,6 @@ pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
     }
 }
 
-/// Returns a certificate's head with the names of its signers.
-pub(super) fn witnessed(policies: &PolicyChain, certificate: &StableCertificate) -> Witnessed {
-    let policy = policies.certifying(certificate.head.size);
-    let witness_key = |replica: ReplicaId| policy.witnesses().get(replica.position());
-    let signers =
-        certificate.cosignatures.iter().filter_map(|cosignature| witness_key(cosignature.replica));
-    let names: Vec<String> = signers.map(|key| key.name.clone()).collect();
-    Witnessed {
-        head: certificate.head,
-        signers: names.len(),
-        replicas: policy.quorum_witnesses().count(),
-        names,
-    }
-}
-
 /// Consecutive requests whose exchanges are missing.
 #[derive(Default)]
 struct Gap {
@@ -160,7 +149,7 @@ pub(crate) async fn audit(
     let mut walk =
         LogWalk::new(policies, certified.head, Scope { from, ..scope }, services, replayer)?;
     walk.start_after(open(*first)?.start_frontier().clone());
-    let bar = console.progress_bar(certified.head.size, super::PROGRESS_TEMPLATE);
+    let bar = console.progress_bar(certified.head.size, super::walk::PROGRESS_TEMPLATE);
     bar.set_position(first.first);
     if let Err(error) = check_files(files, &mut walk, policies, from, &bar).await {
         return Err(walk.first_defect(error));
@@ -204,7 +193,7 @@ async fn check_files(
             walk.check_entry(item.entry, item.exchange).await?;
             bar.inc(1);
         }
-        let head = super::source::SlotProof::Head(archived.certificate().head);
+        let head = super::evidence::SlotProof::Head(archived.certificate().head);
         walk.close_slot(Some(head), engine)?;
         walk.discard_tiles();
     }

@@ -1,7 +1,7 @@
 //! Collects the responses of an audit's instance that differ from the log, until the log shows that
 //! operators accepted them.
 
-use super::{AuditResult, Finding};
+use super::finding::{AuditResult, Finding};
 use crate::Failure;
 use quorate_proof::PolicyChain;
 use quorate_replica::{

@@ -1,6 +1,6 @@
 //! Checks stored exchanges. Every reader of a log, a backup or an archive uses this one check.
 
-use super::{Finding, signatures::SignatureQueue};
+use super::{finding::Finding, signatures::SignatureQueue};
 use quorate_config::MembershipConfig;
 use quorate_crypto::{Claim, Claims as _, Domain, SignedMessage};
 use quorate_proof::{Coverage, Entry, EntryKind, Policy, PolicyChain, passing::FIRST_ANSWER};
@@ -35,7 +35,7 @@ pub(crate) struct ExchangeCounts {
 
 impl<'a> ExchangeCheck<'a> {
     pub(crate) fn new(policies: &'a PolicyChain) -> Self {
-        let rules = super::execution_rules(policies, UnixMillis(0), Coverage::default());
+        let rules = super::replay::execution_rules(policies, UnixMillis(0), Coverage::default());
         Self {
             policies,
             rules,

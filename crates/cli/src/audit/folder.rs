@@ -1,16 +1,15 @@
 //! Reads a replica's data folder for an audit.
 
 use super::{
-    AuditError, AuditResult, Finding,
-    archive::witnessed,
-    overlay::Overlay,
+    evidence::{Exchanges, SlotProof, witnessed},
+    finding::{AuditError, AuditResult, Finding},
     sequencer::config_near,
-    source::{Exchanges, SlotProof},
 };
 use crate::{
     Failure,
     backup::states::BackupStates,
     files::{NO_LOG_HINT, read_text},
+    overlay::Overlay,
 };
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
@@ -102,7 +101,8 @@ impl DataFolder {
         policies: &PolicyChain,
     ) -> Result<BackupStates, Failure> {
         let service = self.service.as_deref().unwrap_or_default();
-        let read = || Contents::read(&super::open_read_only(dir, self.reader.owner())?, policies);
+        let read =
+            || Contents::read(&crate::overlay::open_read_only(dir, self.reader.owner())?, policies);
         let contents = read().map_err(|error| crate::backup::failure(&error))?;
         Ok(BackupStates::new(dir, contents, service))
     }
@@ -119,7 +119,7 @@ impl DataFolder {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
             if self.reader.size() <= 1 {
-                return Err(super::nothing_certified().into());
+                return Err(super::finding::nothing_certified().into());
             }
             return Err(Finding::new("audit-head", "the folder holds no certified head").into());
         };
@@ -359,7 +359,8 @@ mod tests {
         change(&dir.join("log"), log.unwrap().log);
         let mut source = crate::audit::source::LogSource::Folder(Box::new(folder));
         let console = crate::Console::new(crate::console::OutputFormat::Json);
-        let (services, replayer) = (Default::default(), crate::audit::Replayer::Service(None));
+        let (services, replayer) =
+            (Default::default(), crate::audit::walk::Replayer::Service(None));
         let scope = Default::default();
         let report =
             crate::audit::audit(&policies, &mut source, scope, &services, replayer, &console);

@@ -6,7 +6,8 @@
 use super::{
     folder::DataFolder,
     program::{OwnedProgram, TemporaryFolder},
-    upstream::{Beginning, FreshInstance},
+    summary::Beginning,
+    upstream::FreshInstance,
 };
 use crate::{Console, Failure, notices::notice_board};
 use quorate_config::MembershipConfig;

@@ -3,17 +3,21 @@
 //! A Rust service executes the requests. For an HTTP program, the logged responses stand in for its
 //! instances, which still checks retries, deployments and everything else that replicas answer.
 
-use super::{Finding, execution_rules};
+use super::finding::Finding;
 use crate::Failure;
 use quorate_config::{AnswerRules, body_bytes_max, is_external};
 use quorate_groups::Rounds;
 use quorate_proof::{
-    Coverage, Entry, EntryKind, PolicyChain, digest_value, engine_digest, receipt::layer_members,
+    ChainRules, Coverage, Entry, EntryKind, PolicyChain, RequestRules, digest_value, engine_digest,
+    receipt::layer_members,
 };
-use quorate_replica::{Diverged, Execution, ExecutionRules, epochs::committee_of};
+use quorate_replica::{
+    Diverged, Execution, ExecutionRules,
+    epochs::{EpochRules, committee_of},
+};
 use quorate_rollup::Layered;
 use quorate_service::{Elsewhere, Service, Services};
-use quorate_types::{Digest, LogItem};
+use quorate_types::{Digest, LogItem, UnixMillis};
 
 /// Why the requests were not executed again.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -223,4 +227,32 @@ fn make_service(
         return Ok(Some(service));
     }
     Ok(Some(Box::new(Layered::new(service, sequencers, policy.clone().into()))))
+}
+
+/// Returns the rules for executing requests, as far as the policy defines them.
+pub(super) fn execution_rules(
+    policies: &PolicyChain,
+    genesis: UnixMillis,
+    coverage: Coverage,
+) -> ExecutionRules {
+    // Unknown rules were rejected when the audit began.
+    let version = ChainRules::of_policy(policies.first().text()).unwrap_or_default();
+    let limits = quorate_config::chain_limits(policies.first(), version);
+    ExecutionRules {
+        authority: policies.first().origin().name.clone(),
+        chain: policies.first().origin().chain,
+        version,
+        requests: RequestRules::of_policy(policies.first().text()),
+        hardening: quorate_proof::Hardening::of_policy(policies.first().text()),
+        coverage,
+        policy: policies.first().digest(),
+        epochs: Some(EpochRules::of(policies.clone().into())),
+        genesis,
+        body_max: limits.body_max,
+        replay_window: limits.replay_window,
+        replay_signed_max: limits.replay_signed_max,
+        has_instances: false,
+        // Without instances there are no deployments.
+        committee: None,
+    }
 }

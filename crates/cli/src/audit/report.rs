@@ -1,6 +1,6 @@
 //! The report of an audit that found nothing wrong.
 
-use super::{upstream::Beginning, walk::WalkSummary};
+use super::summary::{Beginning, WalkSummary};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{MembershipLine, PolicyChain, Witnessed, digest_value, receipt::layer_members};
 use serde::Serialize;

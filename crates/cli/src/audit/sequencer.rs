@@ -1,10 +1,11 @@
 //! Audits a sequencer's data folder or backup, without changing it.
 
-use super::{AuditError, AuditResult, Finding, Overlay};
+use super::finding::{AuditError, AuditResult, Finding};
 use crate::{
     Failure,
     backup::{Manifest, failure, sequencer::SequencerManifest},
     files,
+    overlay::Overlay,
 };
 use quorate_config::{SequencerConfig, create_service};
 use quorate_ledger::{FileDisk, Owner, Wal, WalError};

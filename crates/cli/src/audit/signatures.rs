@@ -1,6 +1,6 @@
 //! Verifies the signatures of logged requests in batches, while the audit reads on.
 
-use super::Finding;
+use super::finding::Finding;
 use quorate_crypto::{SignedMessage, first_forged};
 use std::{
     panic::resume_unwind,

@@ -1,7 +1,7 @@
 //! Checks that a log continues a head that the auditor saw earlier. Otherwise all members together
 //! could return to an old log, and continue from there.
 
-use super::Finding;
+use super::finding::Finding;
 use crate::{Failure, files::read_text};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
@@ -75,7 +75,11 @@ impl EarlierHead {
     }
 
     /// Judges a log of this size, which has passed all other checks.
-    pub(super) fn judge(&self, size: u64, policies: &PolicyChain) -> super::AuditResult<()> {
+    pub(super) fn judge(
+        &self,
+        size: u64,
+        policies: &PolicyChain,
+    ) -> super::finding::AuditResult<()> {
         let earlier = self.head.size;
         let mut reason = match self.is_met {
             Some(true) => return Ok(()),

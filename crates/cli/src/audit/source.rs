@@ -1,6 +1,10 @@
 //! Reads an audited log from a gateway or a folder.
 
-use super::{AuditError, AuditResult, Finding, folder::DataFolder};
+use super::{
+    evidence::{Exchanges, SlotProof},
+    finding::{AuditError, AuditResult, Finding},
+    folder::DataFolder,
+};
 use crate::{
     Failure,
     http::TIMEOUT_PER_MEBIBYTE,
@@ -22,32 +26,6 @@ use tokio::task::JoinSet;
 pub(crate) enum LogSource {
     Gateway(Box<GatewaySource>),
     Folder(Box<DataFolder>),
-}
-
-/// The proof for the end of a slot.
-pub(super) enum SlotProof {
-    /// A tlog-proof text of the slot's last entry.
-    Text(String),
-    /// The head of a verified certificate.
-    Head(Head),
-}
-
-/// The exchanges of a range of entries.
-pub(super) enum Exchanges {
-    /// One item per entry: its exchange, if it has one and it was wanted.
-    Available(Vec<Option<Exchange>>),
-    /// The operator does not publish exchanges, for this reason.
-    Withheld(String),
-}
-
-impl Exchanges {
-    /// Returns the exchange at this position in the range.
-    pub(super) fn get(&self, position: usize) -> Option<Exchange> {
-        match self {
-            Self::Available(exchanges) => exchanges.get(position).cloned().flatten(),
-            Self::Withheld(_) => None,
-        }
-    }
 }
 
 impl LogSource {
@@ -229,7 +207,7 @@ impl GatewaySource {
             return Err(Failure::usage("audit-folder", message).hint(hint).into());
         }
         if matches!(published, Err(AuditError::Finding(_))) && self.is_unused().await {
-            return Err(super::nothing_certified().into());
+            return Err(super::finding::nothing_certified().into());
         }
         let bytes = published?;
         let invalid = |code: &'static str, reason: &dyn std::fmt::Display| {
@@ -450,7 +428,8 @@ mod tests {
         for (malformed, width, index) in
             [(&b"\0\x02ab"[..], 2, 257), (b"\0\x02a", 1, 256), (b"\0\x01ab", 1, 257)]
         {
-            let Err(crate::audit::AuditError::Finding(finding)) = split(malformed, width) else {
+            let Err(crate::audit::finding::AuditError::Finding(finding)) = split(malformed, width)
+            else {
                 panic!("{malformed:?}")
             };
             assert_eq!(finding.index.map(|index| index.0), Some(index));

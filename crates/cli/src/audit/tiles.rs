@@ -1,6 +1,9 @@
 //! Rebuilds the Merkle tree's tiles from the entries, and compares them with the published ones.
 
-use super::{AuditResult, Finding, source::LogSource};
+use super::{
+    finding::{AuditResult, Finding},
+    source::LogSource,
+};
 use quorate_ledger::TileKind;
 use quorate_proof::{node_hash, tree::Frontier};
 use quorate_types::Digest;

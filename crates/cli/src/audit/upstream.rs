@@ -1,17 +1,16 @@
 //! Replays the log on a fresh instance of an HTTP program.
 
 use super::{
-    AuditResult, Finding,
     differences::Differences,
+    finding::{AuditResult, Finding},
     program::{OwnedProgram, failed},
-    walk::WalkSummary,
+    summary::{Beginning, WalkSummary},
 };
 use crate::{Console, Failure, arguments::parse_instance_url, files::load_config_for_log};
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config, MembershipConfig, PROGRAM_SERVICE};
 use quorate_host::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher};
-use quorate_proof::Successor;
-use quorate_proof::{ChainRules, Entry, PolicyChain};
+use quorate_proof::{ChainRules, Entry, PolicyChain, Successor};
 use quorate_replica::{
     Limits, deploy,
     difference::{Difference, Parts},
@@ -47,14 +46,6 @@ pub(crate) struct FreshInstance {
     owned: Option<OwnedProgram>,
     /// What an outside auditor's program begins with. It must execute everything from there.
     beginning: Option<Beginning>,
-}
-
-/// What an execution of a backup takes from that backup.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Beginning {
-    FirstVersion(Digest),
-    /// The state before this entry.
-    SignedState(Index),
 }
 
 impl FreshInstance {
@@ -318,7 +309,8 @@ impl FreshInstance {
                 return Ok(Some(Difference::unanswered(entry.index, exchange, &error.to_string())));
             }
         };
-        let rules = super::execution_rules(&self.policies, entry.time, self.rules.coverage.clone());
+        let rules =
+            super::replay::execution_rules(&self.policies, entry.time, self.rules.coverage.clone());
         let rules = quorate_replica::ExecutionRules { body_max: self.rules.body_max, ..rules };
         let answer = differing_answer(&rules, answer, exchange);
         Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))

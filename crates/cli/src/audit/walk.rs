@@ -1,13 +1,16 @@
 //! Checks a log entry by entry.
 
 use super::{
-    AuditError, AuditResult, Finding, Replayer, Scope, differences,
-    exchanges::{ExchangeCheck, ExchangeCounts},
+    differences,
+    evidence::SlotProof,
+    exchanges::ExchangeCheck,
+    finding::{AuditError, AuditResult, Finding},
     replay::{NotExecuted, StateReplay},
     since::EarlierHead,
-    source::{LogSource, SlotProof},
+    source::LogSource,
+    summary::WalkSummary,
     tiles::TileChecker,
-    upstream::{Beginning, FreshInstance},
+    upstream::FreshInstance,
 };
 use crate::Failure;
 use quorate_config::PROGRAM_SERVICE;
@@ -37,34 +40,22 @@ pub(super) struct LogWalk<'a> {
     summary: WalkSummary,
 }
 
-/// The counts and results of a walk.
-#[derive(Clone, Debug, Default)]
-pub(super) struct WalkSummary {
-    /// The first entry that was checked.
-    pub(super) from: u64,
-    pub(super) since: Option<EarlierHead>,
-    pub(super) slots: u64,
-    pub(super) heads: u64,
-    pub(super) tiles: u64,
-    pub(super) checked: ExchangeCounts,
-    pub(super) kinds: BTreeMap<&'static str, u64>,
-    pub(super) state: Option<Digest>,
-    /// The reason why exchanges were not checked against their entries.
-    pub(super) withheld: Option<String>,
-    /// The reason why the requests were not executed again.
-    pub(super) not_executed: Option<NotExecuted>,
-    /// Whether every slot's state root was recomputed.
-    pub(super) has_replayed: bool,
-    /// The fresh service instance that executed the requests again.
-    pub(super) executed_by: Option<String>,
-    /// What it took from the audited backup.
-    pub(super) beginning: Option<Beginning>,
-    /// The last entry that it covered, if it stopped before the log's end.
-    pub(super) executed_through: Option<u64>,
-    /// How many of its responses have a difference that a quorum of operators accepted.
-    pub(super) accepted_differences: u64,
-    /// The operators' acceptances, as notes.
-    pub(super) acceptances: Vec<String>,
+pub(super) const PROGRESS_TEMPLATE: &str = "{bar:40} {pos}/{len} entries, {per_sec}, {eta} left";
+
+/// What an audit covers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Scope {
+    /// The first entry to check.
+    pub(crate) from: u64,
+    pub(crate) since: Option<EarlierHead>,
+}
+
+/// The service that executes the logged requests again.
+pub(crate) enum Replayer {
+    /// A built-in service: the named one, or else the one that the source names.
+    Service(Option<String>),
+    /// A fresh instance of an HTTP program.
+    Instance(Box<FreshInstance>),
 }
 
 impl<'a> LogWalk<'a> {

@@ -1,7 +1,7 @@
 //! Copies a log and a program's states that fit together, while their replica may be running.
 
 use super::failure;
-use crate::{Console, Failure, audit};
+use crate::{Console, Failure, overlay};
 use quorate_config::Config;
 use quorate_host::program::states::{KeptStates, OpenState, PackedState};
 use quorate_ledger::FileDisk;
@@ -91,9 +91,9 @@ fn attempt(
         snapshots: FileDisk::open(dir.join("snapshots"))?,
         owner: config.owner(),
     };
-    let from = audit::open_read_only(&config.data(), config.owner())?;
+    let from = overlay::open_read_only(&config.data(), config.owner())?;
     let copied = backup::copy(&from, &to, config.policies())?;
-    let copy = audit::open_read_only(dir, to.owner)?;
+    let copy = overlay::open_read_only(dir, to.owner)?;
     let contents = Contents::read(&copy, config.policies())?;
 
     let had_signatures = states.iter().any(|open| !open.signatures.0.is_empty());

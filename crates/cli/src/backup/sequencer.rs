@@ -11,18 +11,9 @@ use quorate_config::SequencerConfig;
 use quorate_crypto::{Domain, SecretKey};
 use quorate_node::sequencer_backup::Copied;
 use quorate_proof::{SignatureCheck as _, Strict};
-use quorate_system::files::short;
 use quorate_types::Signature;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
-use std::{
-    fmt, fs, io,
-    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
-    path::{Path, PathBuf},
-};
-
-/// The folder of a program's versions and kept files. The manifest has one hash for all of it.
-pub(super) const VERSIONS: &str = "versions";
+use std::{fmt, path::Path};
 
 /// The contents of `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -113,47 +104,12 @@ impl SequencerManifest {
     }
 }
 
-/// Hashes everything below a folder: names, contents, executable bits and the targets of links.
-pub(super) fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Failure> {
-    let (mut hash, mut bytes, mut waiting) = (Sha256::new(), 0, vec![PathBuf::new()]);
-    while let Some(name) = waiting.pop() {
-        let full_path = root.join(&name);
-        let failed = |error: io::Error| Failure::file(&full_path, &error);
-        let location = short(&full_path).map_err(failed)?;
-        let metadata = location.symlink_metadata().map_err(failed)?;
-        // Readers open the store's own files by name, and must not be led elsewhere.
-        let is_own = name.iter().count() <= 2 && !name.to_string_lossy().starts_with("kept-");
-        if is_own && !metadata.is_dir() && !metadata.is_file() {
-            let message = format!("{path}/{} is neither a file nor a folder", name.display());
-            return Err(Failure::not_verified("backup-damaged", message));
-        }
-        let (kind, value) = if metadata.is_dir() {
-            let entries = fs::read_dir(&location).map_err(failed)?;
-            let entries = entries.map(|entry| Ok(name.join(entry?.file_name())));
-            let mut entries = entries.collect::<io::Result<Vec<_>>>().map_err(failed)?;
-            entries.sort_unstable();
-            waiting.extend(entries);
-            (b'd', Vec::new())
-        } else if metadata.is_symlink() {
-            (b'l', fs::read_link(&location).map_err(failed)?.as_os_str().as_bytes().to_vec())
-        } else if metadata.is_file() {
-            let file = super::hash_file(location.to_path_buf(), String::new())?;
-            bytes += file.bytes;
-            let is_executable = metadata.permissions().mode() & 0o100 != 0;
-            (if is_executable { b'x' } else { b'f' }, file.sha256.into_bytes())
-        } else {
-            (b'?', Vec::new())
-        };
-        // Neither a name nor a value contains a zero byte.
-        hash.update([&[kind], name.as_os_str().as_bytes(), &[0], &value, &[0]].concat());
-    }
-    Ok(ManifestFile { path, bytes, sha256: format!("{:x}", hash.finalize()) })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::hash_tree;
     use std::os::unix::fs::symlink;
+    use std::{fs, io, os::unix::fs::PermissionsExt as _};
 
     #[test]
     fn every_change_below_a_folder_changes_its_hash() {

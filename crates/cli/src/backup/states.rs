@@ -3,8 +3,8 @@
 #[cfg(test)]
 mod tests;
 
-use super::failure;
-use crate::{Console, Failure, audit};
+use super::{NEW_BACKUP_HINT, failure};
+use crate::{Console, Failure, overlay};
 use quorate_config::{Config, is_external};
 use quorate_host::{
     DEPLOY_MISSING,
@@ -16,9 +16,6 @@ use quorate_proof::Entry;
 use quorate_types::{Digest, Index, ReplicaId, UnixMillis};
 use serde::Serialize;
 use std::{fmt, path::Path};
-
-pub(super) const NEW_BACKUP_HINT: &str = "run `quorate snapshot` again at a survivor, or pass a \
-    member's data/versions/state-ENTRY-HASH* to `quorate recover` with --trust-state";
 
 /// A backup's log, with the states beside it.
 pub(crate) struct BackupStates {
@@ -114,7 +111,7 @@ impl BackupStates {
         &self,
         path: &Path,
         config: &Config,
-        from: &Folders<audit::Overlay>,
+        from: &Folders<overlay::Overlay>,
         console: &Console,
     ) -> Result<StateFile, Failure> {
         if config.program().is_none() {
@@ -212,7 +209,7 @@ fn read_named(path: &Path) -> Result<StateFile, Failure> {
     Ok(file)
 }
 
-fn time_before(next: Index, from: &Folders<audit::Overlay>) -> Option<UnixMillis> {
+fn time_before(next: Index, from: &Folders<overlay::Overlay>) -> Option<UnixMillis> {
     let reader = Log::open(from.log.clone(), from.owner).ok()?.log.reader();
     let entry = reader.entry(Index(next.0.checked_sub(1)?)).ok()??;
     Some(Entry::parse(&entry).ok()?.time)

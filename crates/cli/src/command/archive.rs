@@ -1,10 +1,6 @@
 //! `quorate archive`: writes the certified log to files that can be verified without the cluster.
 
-use crate::{
-    Console, Exit, Failure,
-    audit::{self, archive::failure},
-    files,
-};
+use crate::{Console, Exit, Failure, audit::archive::failure, files, overlay};
 use quorate_config::Config;
 use quorate_ledger::{
     FileDisk, Log, LogError, LogReader,
@@ -93,10 +89,10 @@ impl Archive {
 }
 
 /// Opens the log read-only. The replica may be running.
-fn open_log(config: &Config) -> Result<LogReader<audit::Overlay>, ArchiveError> {
+fn open_log(config: &Config) -> Result<LogReader<overlay::Overlay>, ArchiveError> {
     let mut attempts = 1;
     loop {
-        let folders = audit::open_read_only(&config.data(), config.owner())?;
+        let folders = overlay::open_read_only(&config.data(), config.owner())?;
         match Log::open(folders.log, folders.owner) {
             // A running replica may be replacing the log's mark file.
             Err(LogError::Corrupt { .. }) if attempts < ATTEMPTS_MAX => {

@@ -4,7 +4,8 @@ use crate::{
     Console, Exit, Failure, Program,
     arguments::parse_url,
     audit::{
-        AuditError, AuditResult, Replayer, Scope, archive, audit,
+        archive, audit,
+        finding::{AuditError, AuditResult},
         folder::DataFolder,
         outsider::Outsider,
         report,
@@ -12,6 +13,7 @@ use crate::{
         since::EarlierHead,
         source::LogSource,
         upstream::FreshInstance,
+        walk::{Replayer, Scope},
     },
     backup::Manifest,
     files,

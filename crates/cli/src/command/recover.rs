@@ -3,7 +3,7 @@
 use crate::{
     Console, Exit, Failure, Program, audit,
     backup::{Manifest, check_origin, failure as backup_failure, states::BackupStates},
-    files, first_version, policies,
+    files, first_version, overlay, policies,
     runtime::block_on,
     setup::{LateMemberArguments, failure, print_tls_advice},
 };
@@ -16,8 +16,10 @@ use quorate_config::{
 };
 use quorate_host::program::{Preamble, states::StateFile};
 use quorate_ledger::{FileDisk, Log, Owner};
-use quorate_node::ReplaySettings;
-use quorate_node::backup::{self, BackupError, Folders};
+use quorate_node::{
+    ReplaySettings,
+    backup::{self, BackupError, Folders},
+};
 use quorate_proof::PolicyChain;
 use quorate_types::{ReplicaId, StableCertificate};
 use serde_json::json;
@@ -63,7 +65,7 @@ pub(crate) struct Recover {
 
 /// An audited backup.
 struct Source {
-    from: Folders<audit::Overlay>,
+    from: Folders<overlay::Overlay>,
     /// The old configuration's chain, with what the backup adds.
     chain: PolicyChain,
     last: StableCertificate,
@@ -161,7 +163,8 @@ impl Recover {
             &FileDisk::open(self.from.join("log")).map_err(|it| unreadable(it.into()))?,
         )?;
         let owner = Owner { chain: old.chain(), replica: ReplicaId(manifest.replica) };
-        let from = audit::open_read_only(&self.from, owner).map_err(|it| unreadable(it.into()))?;
+        let from =
+            overlay::open_read_only(&self.from, owner).map_err(|it| unreadable(it.into()))?;
         let log = Log::open(from.log.clone(), owner).map_err(|it| unreadable(it.into()))?.log;
         let last = backup::last_usable(&log.reader(), &chain, &from.log).map_err(unreadable)?;
         if chain.first_index().0 > last.head.size {

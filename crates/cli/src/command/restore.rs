@@ -3,7 +3,7 @@
 use crate::{
     Console, Exit, Failure, Program, audit,
     backup::{Manifest, check_origin, failure, sequencer::SequencerManifest, states::BackupStates},
-    files, first_version,
+    files, first_version, overlay,
     runtime::block_on,
 };
 use quorate_config::{Config, SequencerConfig};
@@ -104,7 +104,7 @@ impl Restore {
     ) -> Result<backup::Copied, Failure> {
         let failed = |error: backup::BackupError| failure(&error);
         let from =
-            audit::open_read_only(&self.backup, owner).map_err(|error| failed(error.into()))?;
+            overlay::open_read_only(&self.backup, owner).map_err(|error| failed(error.into()))?;
         let contents = backup::Contents::read(&from, config.policies()).map_err(failed)?;
         if self.keep_votes {
             return backup::extend(config, &from).map_err(failed);

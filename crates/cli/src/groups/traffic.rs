@@ -1,6 +1,6 @@
 //! Counts how a split would divide the recent requests in a replica's log.
 
-use crate::{Failure, audit, members::printable};
+use crate::{Failure, members::printable, overlay};
 use quorate_config::{Config, joint::change::Split};
 use quorate_ledger::{Log, LogError};
 use quorate_proof::{GroupId, TenantRule};
@@ -46,7 +46,7 @@ pub(crate) struct RefusedRoute<'a> {
 
 impl Traffic {
     pub(crate) fn read(config: &Config, rule: &TenantRule) -> Result<Self, Failure> {
-        let folders = audit::open_read_only(&config.data(), config.owner())
+        let folders = overlay::open_read_only(&config.data(), config.owner())
             .map_err(|it| Failure::failed(it.code(), it))?;
         let unreadable = |error: LogError| Failure::failed(error.code(), error);
         let log = Log::open(folders.log, folders.owner).map_err(unreadable)?.log.reader();

@@ -1,7 +1,7 @@
 //! Tracks a cluster that `dev --dir` created but that never became ready, for example because its
 //! program does not start. It holds no data, so a run with other options replaces it.
 
-use crate::{Failure, audit, files};
+use crate::{Failure, files, overlay};
 use quorate_config::Config;
 use quorate_host::program::remove_written;
 use quorate_ledger::Log;
@@ -64,7 +64,7 @@ fn has_no_requests(folder: &Path) -> bool {
     let path = folder.join("quorate.toml");
     let log_size = || {
         let config = Config::load(&path).ok()?;
-        let folders = audit::open_read_only(&config.data(), config.owner()).ok()?;
+        let folders = overlay::open_read_only(&config.data(), config.owner()).ok()?;
         Some(Log::open(folders.log, folders.owner).ok()?.log.size())
     };
     !path.exists() || log_size().is_some_and(|size| size <= 1)

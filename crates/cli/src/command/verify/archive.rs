@@ -3,7 +3,7 @@
 use super::{ENDED, PolicyFile, print_unverified};
 use crate::{
     Console, Exit, Failure,
-    audit::{Finding, archive::ArchiveFiles, exchanges::ExchangeCheck},
+    audit::{archive::ArchiveFiles, exchanges::ExchangeCheck, finding::Finding},
 };
 use quorate_ledger::archive::ArchivePart;
 use quorate_proof::{Entry, PolicyChain, RequestRules, Strict, leaf_hash, state_digest};

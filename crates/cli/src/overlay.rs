@@ -4,11 +4,13 @@
 //! disk, least of all under a running replica. So each file keeps the length that it had when the
 //! overlay was created, and all writes stay in memory.
 
-use quorate_ledger::{Disk, DiskError, FileDisk};
+use quorate_ledger::{Disk, DiskError, FileDisk, Owner};
+use quorate_node::backup::Folders;
 use quorate_system::locked;
 use std::{
     collections::BTreeMap,
     io,
+    path::Path,
     sync::{Arc, Mutex},
 };
 
@@ -30,7 +32,7 @@ struct OverlayFile {
 
 impl Overlay {
     /// Creates an overlay in which the folder's files keep their current lengths.
-    pub(super) fn new(base: FileDisk) -> Result<Self, DiskError> {
+    pub(crate) fn new(base: FileDisk) -> Result<Self, DiskError> {
         let mut files = BTreeMap::new();
         for (name, base_length) in base.list()? {
             files.insert(name.clone(), OverlayFile { name, base_length, tail: Vec::new() });
@@ -107,6 +109,19 @@ impl Disk for Overlay {
     fn remove(&self, file: &str) -> Result<(), DiskError> {
         locked(&self.files).remove(file).map(drop).ok_or_else(|| missing("remove", file))
     }
+}
+
+/// Opens the log and the snapshots of a data folder or a backup without changing them.
+pub(crate) fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay>, DiskError> {
+    let open = |name: &str| {
+        let path = dir.join(name);
+        if !path.is_dir() {
+            let missing = std::io::ErrorKind::NotFound.into();
+            return Err(DiskError::from_io("read", &path.display().to_string(), missing));
+        }
+        Overlay::new(FileDisk::open(path)?)
+    };
+    Ok(Folders { log: open("log")?, snapshots: open("snapshots")?, owner })
 }
 
 #[cfg(test)]
