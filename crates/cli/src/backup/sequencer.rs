@@ -106,7 +106,6 @@ impl SequencerManifest {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::backup::hash_tree;
     use std::os::unix::fs::symlink;
     use std::{fs, io, os::unix::fs::PermissionsExt as _};

@@ -42,7 +42,7 @@ impl ProgramVersions {
             if let Some(command) = find_missing(&missing, (&asked, &stored), line, copy, files)? {
                 return unpack(command);
             }
-            let rules = Preamble::inherit(asked, &earlier).map_err(io::Error::other)?;
+            let rules = Preamble::inherit(asked, &earlier)?;
             let command = unpack(rules.join(line))?;
             // A root that was decided must stay available, whatever it holds.
             if let Some(root) = rules.root_id()
@@ -58,7 +58,7 @@ impl ProgramVersions {
 
 impl Preamble {
     /// Returns the rules of a deployment that follows the `earlier` ones, oldest first.
-    fn inherit(asked: Self, earlier: &[Self]) -> Result<Self, String> {
+    fn inherit(asked: Self, earlier: &[Self]) -> io::Result<Self> {
         let known = || earlier.iter().chain([&asked]);
         // The edition must not depend on the build, or one deployment would get two hashes.
         let edition = known().map(|rules| rules.edition).max().unwrap_or_default();
@@ -66,7 +66,7 @@ impl Preamble {
         let has_folder = known().any(|rules| rules.folder);
         let base = if has_folder { Self { edition, ..Self::NEWEST } } else { Self::default() };
         let last = earlier.last().cloned().unwrap_or_default();
-        let image = next_image(&asked, &last).map_err(|error| error.to_string())?;
+        let image = next_image(&asked, &last).map_err(io::Error::other)?;
         let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
         let inherited_ports =
             if mechanisms.contains(&Mechanism::Trace) { last.own_ports } else { None };
@@ -78,7 +78,7 @@ impl Preamble {
         let rules = Self { checkpoint_entries, root, image, env_file, volatile, again, ..base }
             .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
             .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
-        rules.check().and(Ok(rules))
+        rules.check().map_err(io::Error::other).and(Ok(rules))
     }
 }
 
@@ -190,10 +190,14 @@ mod tests {
             ),
         ] {
             let earlier = Vec::from_iter(earlier.iter().map(|names| rules(names)));
-            assert_eq!(Preamble::inherit(rules(asked), &earlier), Ok(rules(&expected)), "{asked}");
+            assert_eq!(
+                Preamble::inherit(rules(asked), &earlier).unwrap(),
+                rules(&expected),
+                "{asked}"
+            );
         }
         let last = Preamble { again: Some(true), checkpoint_entries: Some(10), ..rules(NEW) };
-        assert_eq!(Preamble::inherit(rules(""), std::slice::from_ref(&last)), Ok(last));
+        assert_eq!(Preamble::inherit(rules(""), std::slice::from_ref(&last)).unwrap(), last);
         for (asked, last) in [("", new("root-HASH image")), ("java", new(""))] {
             assert!(Preamble::inherit(rules(asked), &[rules(&last)]).is_err(), "{asked}");
         }
