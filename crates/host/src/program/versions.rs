@@ -18,6 +18,7 @@
 
 mod again;
 mod backup;
+mod commands;
 mod damage;
 pub(super) mod env_file;
 mod first;

@@ -4,14 +4,21 @@
 use super::{
     ProgramVersions, READY_FILE,
     backup::{check_hash, copy_own_parts},
+    commands::link_commands,
     linked::{self, LinkedFiles},
 };
 use crate::program::{
     FilesError,
-    files::{LINKED, entries::remove},
+    files::{
+        LINKED,
+        entries::{list_files, remove},
+    },
 };
 use quorate_types::Digest;
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 impl ProgramVersions {
     /// Copies what a version's hash covers, if that is all that it needs. Returns why not, if so.
@@ -57,7 +64,17 @@ impl ProgramVersions {
             LinkedFiles::find_hashed(&original)?.write(&files)?;
             linked::confine(&files)?;
         }
-        check_hash(&to, version)
+        let top = to.canonicalize()?;
+        let leaves = |name: &PathBuf| {
+            top.join(name).canonicalize().is_ok_and(|real| !real.starts_with(&top))
+        };
+        if let Some(link) = list_files(&top)?.into_iter().find(leaves) {
+            return Err(io::Error::other(format!("the link {link:?} leaves it")));
+        }
+        check_hash(&to, version)?;
+        let modules = links.iter().filter(|link| link.ends_with("node_modules"));
+        let modules = modules.map(|link| linked::folder_of(&files).join(link));
+        modules.filter(|folder| folder.is_dir()).try_for_each(|folder| link_commands(&folder))
     }
 }
 
@@ -98,6 +115,16 @@ mod tests {
     }
 
     #[test]
+    fn a_package_gets_its_command_back() {
+        let home = tempfile::tempdir().unwrap();
+        let package = home.path().join("app/node_modules/a");
+        fs::create_dir_all(&package).unwrap();
+        fs::write(package.join("package.json"), r#"{"bin": "cli.js"}"#).unwrap();
+        let folder = copy(home.path(), &["node_modules/a/cli.js"], |_| {}).unwrap();
+        assert!(folder.join("files/node_modules/.bin/a").is_file());
+    }
+
+    #[test]
     fn a_link_of_the_supplier_leads_nowhere_else() {
         let home = tempfile::tempdir().unwrap();
         let redirect = |version: &Path| {
@@ -119,7 +146,13 @@ mod tests {
             fs::rename(version.join("files.linked"), version.join("../elsewhere")).unwrap();
             std::os::unix::fs::symlink("../elsewhere", version.join("files.linked")).unwrap();
         };
-        let cases: [Case; 5] = [
+        let climb = |version: &Path| {
+            let modules = version.join("files.linked/node_modules");
+            let back = "../".repeat(64) + &modules.join("a.js").to_string_lossy();
+            std::os::unix::fs::symlink(back, modules.join("b.js")).unwrap();
+        };
+        let cases: [Case; 6] = [
+            ("node_modules/a.js", climb, "leaves it"),
             ("app.js", link_readiness, "neither a file"),
             ("node_modules/a.js", link_packages, "changed"),
             ("env/pyvenv.cfg", |_| {}, "in a root"),
