@@ -546,9 +546,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "`[log]` limits how long requests and responses are kept, but nothing is pruned: a fresh \
          instance of an external service replays the log from its beginning. `quorate archive` \
          still writes them to files. A program that keeps all its state in files can use \
-         checkpoints instead (`deploy --checkpoint-entries`). If it does and this message still \
-         appears, its files differ between replicas, for example by times, ids or ports that were \
-         not agreed.";
+         checkpoints instead (`deploy --checkpoint-entries`). With `log.erase_after_days` it needs \
+         one after each overdue request (`deploy --again`). If no later checkpoint is the same at \
+         enough replicas, their files differ, for example by times, ids or ports that were not \
+         agreed.";
     "checkpoint-slow":
         "Requests waited more than 10 s while the program saved, its files were kept, and it \
          started again. Unless the file system clones files, each changed file is read in that \

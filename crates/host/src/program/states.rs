@@ -16,29 +16,33 @@
 //! ```
 //!
 //! Each replica hashes the state that it kept last. If f + 1 replicas name the same hash, at least
-//! one of them is correct, and the state replaces all requests before it. A replica keeps that
-//! state until a later one is confirmed in the same way, and it always keeps the newest two. A
+//! one of them is correct, and the state is *vouched*: it replaces all requests before it. A
 //! sequencer has positions for entries, and offers nothing, because nobody trusts its states.
 //!
 //! # Invariants
 //! 1. A folder counts only once it has its `note`. The newest entry never decreases, unless that
 //!    state is damaged or a quorum contradicts it.
 //! 2. No folder is retired while it is the newest, an offered state names it, or a reader locks it.
+//!    A reader of a folder that is replaced gets an error or a wrong hash.
 //! 3. Every offered state can be read, and has the hash in its name.
 //! 4. Files that served stay until a replay has matched.
 //!
 //! # Every function that deletes a state
 //! | function | deletes | kept safe by |
 //! |---|---|---|
-//! | `remove_state` | an offer, with its packed file | its caller, which keeps those named above |
-//! | `retire`, through `retire_unused` | a folder that nothing needs | 2 |
+//! | `remove_state` | an offer, with its packed file | callers, which keep the vouched state |
+//! | `erase_before` | the offers before an erased entry, and the spare | likewise |
+//! | `forget_states_in`, `forget_lost_states` | the offers of a folder that goes | 3 |
+//! | `retire` | a folder that nothing needs, or its older layers | 2 |
 //! | `remove_kept`, `remove_older_states` | a folder without a `note` | 1 |
-//! | `commit_folder` | a folder that a fetched state of the same entry replaces | 1, 3 |
+//! | `switch` | the `note` of unchanged files, for a later one | 1 |
+//! | `commit_folder`, `commit_file` | what a fetched state of the same entry replaces | 1, 3 |
 //! | `repack` | the newest folder of a doctor's trial | its packed copy |
 //! | `distrust` | the `note` of a folder in which a file changed | an older, vouched state |
 //! | `set_damaged_states_aside` | nothing: it renames what lacks its hash | 3 |
 //! | `give_up_states` | contradicted states, but it renames the oldest | the quorum's state |
-//! | `ServedFiles::confirm`, through `recycle` | the files that served before a replay | 4 |
+//! | `ServedFiles::set_aside` and `confirm` | the files that served before the last ones | 4 |
+//! | `ProgramPlan::create_folder` | the program's own folder | `switch` or `set_aside` before it |
 
 mod backup;
 mod damage;

@@ -3,7 +3,10 @@
 
 use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
-use quorate_host::{Compared, DEPLOY_MISSING, InstanceState, program::states::KeptStates};
+use quorate_host::{
+    Compared, DEPLOY_MISSING, InstanceState,
+    program::{FilesError, states::KeptStates},
+};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
     CheckpointSync, FetchEffect, InstanceProgress, MissingVersion, PART_BYTES, PERIOD_MS,
@@ -55,6 +58,11 @@ impl Checkpoints {
             plan.checkpoint_entries,
             has_layer2,
         ))
+    }
+
+    /// Erases the states before an entry, as far as a vouched one replaces them.
+    pub(crate) fn erase_before(&self, entry: u64) -> Result<(), FilesError> {
+        self.versions.erase_before(Index(entry.min(self.vouched())))
     }
 
     fn new(

@@ -151,7 +151,8 @@ impl Pruner {
         }
         let Some((wanted, overdue)) = self.wanted()? else { return Ok(false) };
         if wanted <= pruned {
-            self.status.set(self.missing_checkpoint(&overdue).map(log_needed));
+            let missing = self.missing_checkpoint(&overdue).map(log_needed);
+            self.status.set(self.erase_states(pruned).or(missing));
             return Ok(false);
         }
         let policies = self.epoch.borrow().policies.clone();
@@ -173,6 +174,14 @@ impl Pruner {
         Ok(below > pruned || wrote)
     }
 
+    /// Erases the program's states that precede the log. Returns what prevents that.
+    fn erase_states(&self, pruned: u64) -> Option<Obstacle> {
+        self.deadline.as_ref()?;
+        let checkpoints = self.epoch.borrow().checkpoints.clone()?;
+        let error = checkpoints.erase_before(pruned).err()?;
+        Some(Obstacle { code: error.code(), reason: error.to_string() })
+    }
+
     /// Says so if the program's checkpoints keep the log from being pruned.
     fn missing_checkpoint(&self, overdue: &Overdue) -> Option<String> {
         let checkpoints = self.epoch.borrow().checkpoints.clone()?;
@@ -189,7 +198,8 @@ impl Pruner {
             ));
         }
         let reason = "requests are past `log.erase_after_days`, but the program has no later \
-                      checkpoint; take one with `quorate deploy --again`";
+                      checkpoint; a quorum takes one with \
+                      `quorate deploy --again --config FILE`";
         overdue.lacks_checkpoint.then(|| reason.to_owned())
     }
 

@@ -76,7 +76,7 @@ impl StateFile {
 }
 
 impl KeptStates {
-    /// Copies the newest kept state and all versions into a store that does not exist yet.
+    /// Copies a sequencer's newest kept state and all versions into a new store.
     ///
     /// # Errors
     /// [`FilesError`], also if a version no longer has its hash.

@@ -6,6 +6,7 @@
 use super::{KeptStates, kept_layer, switch::read_manifest};
 use crate::program::{FilesError, files};
 use quorate_system::files::{ignore_not_found, rename};
+use quorate_types::Index;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     fs::{self, File, TryLockError},
@@ -98,6 +99,31 @@ impl KeptStates {
         drop(lock);
         ignore_not_found(fs::remove_file(retired.join("note")))?;
         self.replace_spare(&retired)
+    }
+
+    /// Removes the states before an entry, which the log can no longer continue. They may hold rows
+    /// that the program has deleted since.
+    pub fn erase_before(&self, entry: Index) -> Result<(), FilesError> {
+        let states = self.states();
+        let kept = self.all_kept().filter_map(|folder| Some(read_manifest(&folder)?.next));
+        // Until the oldest state is due, the spare is left to speed up the next start.
+        if kept.chain(states.iter().map(|state| state.next)).all(|next| next > entry) {
+            return Ok(());
+        }
+        states
+            .iter()
+            .filter(|state| state.next < entry)
+            .try_for_each(|state| self.remove_state(state))?;
+        // This covers a folder that a backup was reading at an earlier call.
+        self.retire_unused()?;
+        let spare = files::spare(self.path());
+        let erase = || {
+            // A start must not take a spare that is half removed.
+            let moved = self.unfinished_folder()?;
+            ignore_not_found(fs::rename(&spare, &moved))
+                .and_then(|()| files::remove_written(&moved))
+        };
+        erase().map_err(FilesError::at(&spare))
     }
 
     /// Makes a program's disposable folders the spare, if a start can use one. Otherwise it removes

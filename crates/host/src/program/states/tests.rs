@@ -346,3 +346,27 @@ fn a_copy_has_one_whole_state_although_newer_ones_are_kept_meanwhile() {
     let last = source.copy_to(&KeptStates::beside(&folder.path().join("last/program"))).unwrap();
     assert_eq!(last, CopiedVersions { versions: 1, kept: Some(Position(11)) });
 }
+
+#[test]
+fn an_erasure_leaves_no_older_state_and_no_spare_with_a_deleted_row() {
+    let replica = replica(3);
+    let versions = &replica.versions;
+    let holders = || {
+        let has_row = |name: &PathBuf| fs::read(versions.path().join(name)).unwrap() == b"row";
+        list_files(versions.path()).unwrap().into_iter().filter(has_row).count()
+    };
+    for (next, text) in [(3, "row"), (5, "row"), (9, "deleted")] {
+        checkpoint(&replica, next, text);
+    }
+    versions.remove_state(&versions.states()[0]).unwrap();
+    versions.erase_before(Index(4)).unwrap();
+    assert_eq!(holders(), 2, "a state and the spare");
+    versions.erase_before(Index(5)).unwrap();
+    assert_eq!(holders(), 1, "the log continues this state");
+    let backup = versions.open_states();
+    versions.erase_before(Index(9)).unwrap();
+    assert_eq!(holders(), 1, "the backup still reads it");
+    drop(backup);
+    versions.erase_before(Index(8)).unwrap();
+    assert_eq!((holders(), kept(versions)), (0, (9, "deleted".to_owned())));
+}
