@@ -2,8 +2,7 @@
 //!
 //! The rules belong to a program's version. Proofs cover the body after the replacement.
 
-use super::{json::find_scalars, route};
-use crate::text::quote_for_shell;
+use crate::{json::find_scalars, route, text::quote_for_shell};
 use bytes::Bytes;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize, de::IgnoredAny};

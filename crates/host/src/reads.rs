@@ -1,4 +1,4 @@
 //! Runs a second instance, for reads that are not ordered.
 
-pub(super) mod read_batch;
+mod read_batch;
 pub(super) mod read_host;

@@ -1,27 +1,23 @@
 //! Calls the instance, and restores it when its [`InstanceTracker`] says so: first by a reset or a
 //! snapshot, and then by replaying every later request of the log in order.
 
-pub(super) mod crashing_requests;
-pub(super) mod fetch_wait;
+mod crashing_requests;
+mod fetch_wait;
 pub(super) mod history;
-pub(super) mod own_program;
+mod own_program;
 pub(super) mod replay_program;
 pub(super) mod reset;
 pub(super) mod review;
-pub(super) mod snapshot_store;
+mod snapshot_store;
 pub(super) mod snapshots;
-pub(super) mod version_schedule;
+mod version_schedule;
 
-use super::{
-    layer2::{Unbatcher, finish_entry},
-    listener::Listener,
-    program::{Notice, NoticeBoard},
-};
 use crate::{
     ReviewPlan,
     call::instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
-    layer2::batch_answers::BatchAnswers,
-    program::{ProgramPlan, files::room::Room},
+    layer2::{Unbatcher, batch_answers::BatchAnswers, finish_entry},
+    listener::Listener,
+    program::{Notice, NoticeBoard, ProgramPlan, files::room::Room},
     status::{
         full_disk::is_server_error,
         metrics::{InstanceMetrics, InstanceState},
@@ -51,6 +47,31 @@ use snapshots::InstanceSnapshots;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
+
+/// The callback that receives the answers to a slot's calls.
+pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
+
+/// The parts from which a host is built.
+pub struct HostParts<D> {
+    /// The client for the instance.
+    pub instance: ServiceInstance,
+    /// The unbatcher, on a chain with a layer 2.
+    pub layer2: Option<Unbatcher>,
+    /// The routes whose reads promise to change nothing.
+    pub read_routes: Vec<String>,
+    /// The log.
+    pub history: CallHistory<D>,
+    /// The way to reset the instance, if there is one.
+    pub reset: Option<ResetMethod>,
+    /// The snapshots of the instance's state, if they are configured.
+    pub snapshots: Option<InstanceSnapshots<D>>,
+    /// The settings for a replay that differs from the log.
+    pub review: ReviewPlan,
+    /// Whether nothing was ever executed, so that an instance in its initial state is in step.
+    pub is_at_genesis: bool,
+    /// The callback for answers.
+    pub on_answers: AnswerCallback,
+}
 
 /// How often an idle instance that waits for room checks its disk.
 const ROOM_PERIOD: Duration = Duration::from_secs(1);
@@ -886,29 +907,4 @@ impl<D: Disk> Restorer<D> {
             (true, false) => InstanceState::Fenced,
         })
     }
-}
-
-/// The callback that receives the answers to a slot's calls.
-pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
-
-/// The parts from which a host is built.
-pub struct HostParts<D> {
-    /// The client for the instance.
-    pub instance: ServiceInstance,
-    /// The unbatcher, on a chain with a layer 2.
-    pub layer2: Option<Unbatcher>,
-    /// The routes whose reads promise to change nothing.
-    pub read_routes: Vec<String>,
-    /// The log.
-    pub history: CallHistory<D>,
-    /// The way to reset the instance, if there is one.
-    pub reset: Option<ResetMethod>,
-    /// The snapshots of the instance's state, if they are configured.
-    pub snapshots: Option<InstanceSnapshots<D>>,
-    /// The settings for a replay that differs from the log.
-    pub review: ReviewPlan,
-    /// Whether nothing was ever executed, so that an instance in its initial state is in step.
-    pub is_at_genesis: bool,
-    /// The callback for answers.
-    pub on_answers: AnswerCallback,
 }

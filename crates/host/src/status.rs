@@ -6,6 +6,6 @@ pub(super) mod first_instance;
 pub(super) mod full_disk;
 pub(super) mod metrics;
 pub(super) mod pacing;
-pub(super) mod progress;
+mod progress;
 pub(super) mod state_loss;
 pub(super) mod switch_time;

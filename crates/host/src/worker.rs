@@ -1,6 +1,6 @@
 //! The thread that owns the service instance, and the handle through which a replica calls it.
 
-pub(super) mod call_queue;
+mod call_queue;
 
 use crate::{
     DiskMargin, InstanceMetrics, ResetMethod,

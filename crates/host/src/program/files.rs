@@ -14,11 +14,18 @@
 //! HOME/lock         locked by the guard while any of its processes runs
 //! ```
 
-pub(super) mod copying;
+mod copying;
 pub(super) mod entries;
 pub(super) mod file_times;
-pub(super) mod local;
+mod local;
 pub(crate) mod room;
+
+pub(crate) use copying::{Holes, hole_bytes, mirror, write_sparsely};
+pub(crate) use entries::{
+    copy_all, copy_entry, copy_entry_with, hash_entry, hash_file, is_same, list_entries,
+    list_files, remove, sync_all,
+};
+pub(crate) use local::{has_pid_name, is_cache, is_local_name, is_pid_file, may_be_local};
 
 use quorate_system::files::{ignore_not_found, short};
 use rustix::fs::{
@@ -33,6 +40,15 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 use thiserror::Error;
+
+/// The folder of compiled files that Python creates on each machine.
+pub(crate) const PYTHON_CACHE: &str = "__pycache__";
+
+/// The folders of a program that belong to its state.
+pub(crate) const ROOTS: [&str; 2] = ["work", "home"];
+
+/// The file beside a `work` folder that holds each installed file's content id.
+pub(crate) const STAMPS_FILE: &str = "stamps";
 
 /// The most files and folders in a program's folder that its operator did not name.
 const FILES_MAX: usize = 20_000;
@@ -408,15 +424,6 @@ pub(super) fn set_exact_time(path: &Path, (tv_sec, tv_nsec): (i64, i64)) -> io::
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(utimensat(CWD, &*short(path)?, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
-
-/// The folder of compiled files that Python creates on each machine.
-pub(crate) const PYTHON_CACHE: &str = "__pycache__";
-
-/// The folders of a program that belong to its state.
-pub(crate) const ROOTS: [&str; 2] = ["work", "home"];
-
-/// The file beside a `work` folder that holds each installed file's content id.
-pub(crate) const STAMPS_FILE: &str = "stamps";
 
 #[cfg(test)]
 mod tests {

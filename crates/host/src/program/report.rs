@@ -8,26 +8,21 @@ use tracing::warn;
 
 /// The file that says why the last switch may have lost writes.
 const NOT_SAVED_FILE: &str = "not-saved";
-
 const NOT_SAVED: &str = "program-not-saved";
 
 /// The file that marks a version that has saved without an error.
 const CLEAN_STOP_FILE: &str = "stopped-cleanly";
 
 const OLD_RULES: &str = "program-old-folder-rules";
-
 const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files and reset file \
     times; upgrade all members, and then run `quorate deploy --agree folder --run .. --files ..`";
 
 const OLD_EDITION: &str = "program-old-edition";
-
 const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
     random values; upgrade all members, and then run \
     `quorate deploy --edition 3 --run .. --files ..`";
-
 const EDITION_1_REASON: &str = "one GET that times out can keep the program from ever restarting; \
     upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
-
 const EDITION_2_REASON: &str = "checkpoints lose files named *.pid, and can keep a failed save; \
     upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
 

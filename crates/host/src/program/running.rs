@@ -1,9 +1,9 @@
 //! Starts a program in a fresh folder, waits for its port, and stops it.
 
-pub(super) mod diagnosis;
-pub(super) mod idle;
+mod diagnosis;
+mod idle;
 pub(super) mod output;
-pub(super) mod reachable;
+mod reachable;
 
 use super::{
     FilesError, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,

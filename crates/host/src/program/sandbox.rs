@@ -12,11 +12,13 @@
 //! | `overlay` | namespaces: builds the writable root of an image instead |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
-//! | `exceptions` | holds the operator's exceptions |
+//! | `machine` | checks that this machine offers what a version needs |
+//! | `guard`, `supervisor`, `stop` | run the processes around the program, and judge its exit |
+//! | `environment`, `launch`, `descriptors` | give it its variables and its limit on open files |
 //! | `report` | reports what is enforced, for `quorate status` |
 
 mod access;
-pub(super) mod descriptors;
+mod descriptors;
 pub(super) mod environment;
 mod filter;
 pub(super) mod guard;
@@ -29,7 +31,7 @@ mod report;
 mod rules;
 mod secret_links;
 pub(crate) mod stop;
-pub(super) mod supervisor;
+mod supervisor;
 
 use super::{
     Author, Mechanism, ProgramPlan, SandboxExceptions, files,

@@ -67,10 +67,7 @@ pub(crate) use switch::NextState;
 
 use super::{
     FilesError,
-    files::{
-        copying::Holes,
-        entries::{remove, sync_all},
-    },
+    files::{Holes, remove, sync_all},
     versions::{ProgramVersions, UNFINISHED_PREFIX},
 };
 use crate::text::parse_digest;

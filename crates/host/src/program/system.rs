@@ -5,7 +5,7 @@
 
 use super::{
     ProgramPlan,
-    files::{self, entries::hash_file},
+    files::{self, hash_file},
     plan::SystemWatch,
     sandbox::Sandbox,
     versions::{
@@ -36,6 +36,7 @@ use std::{
 };
 use tracing::{debug, warn};
 
+/// The paths that had changed at a version's last start.
 const CHANGED_FILE: &str = "system-changed";
 
 const PERIOD: Duration = Duration::from_millis(500);

@@ -35,10 +35,7 @@ pub use first::VersionHashes;
 
 use super::{
     FilesError, Preamble, ProgramPlan, Readiness,
-    files::{
-        self, copy_files,
-        entries::{hash_entry, list_entries, remove, sync_all},
-    },
+    files::{self, copy_files, hash_entry, list_entries, remove, sync_all},
     plan::SystemWatch,
 };
 use linked::LinkedFiles;

@@ -32,6 +32,8 @@ const SERVICE_PORT_PREFIX: &str = "service-port-";
 const VOLUME_PREFIX: &str = "volume-";
 const EDITION_PREFIX: &str = "edition-";
 
+pub(crate) const AGREED_DESCRIPTORS: u64 = 16_384;
+
 /// The rules of a version. The default is that of a version without a preamble.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -295,8 +297,6 @@ impl ResponseRules {
         Ok(Self { body, volatile: Arc::new(rules.volatile.clone().unwrap_or_default()) })
     }
 }
-
-pub(crate) const AGREED_DESCRIPTORS: u64 = 16_384;
 
 #[cfg(test)]
 mod tests {

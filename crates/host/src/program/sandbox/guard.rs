@@ -35,6 +35,12 @@ use std::{
     time::Duration,
 };
 
+/// The running binary, even if its file has been replaced.
+const THIS_BINARY: &str = "/proc/self/exe";
+
+/// The hidden command of the binary that runs [`run_program`].
+pub const GUARD_COMMAND: &str = "run-program";
+
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
 
@@ -208,9 +214,3 @@ fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
 fn print(text: &str) {
     let _ = writeln!(io::stdout().lock(), "{text}");
 }
-
-/// The running binary, even if its file has been replaced.
-const THIS_BINARY: &str = "/proc/self/exe";
-
-/// The hidden command of the binary that runs [`run_program`].
-pub const GUARD_COMMAND: &str = "run-program";

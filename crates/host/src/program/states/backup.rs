@@ -6,7 +6,7 @@ use super::{
 };
 use crate::program::{
     FilesError,
-    files::entries::{copy_all, remove},
+    files::{copy_all, remove},
 };
 use quorate_replica::checkpoints::signatures::StateSignatures;
 use quorate_rollup::units::Position;

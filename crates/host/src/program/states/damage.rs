@@ -10,7 +10,7 @@ use super::{
 };
 use crate::program::{
     FilesError,
-    files::entries::{hash_file, remove},
+    files::{hash_file, remove},
     versions::{STATE_DAMAGED, shows_damage},
 };
 use quorate_system::locked;

@@ -7,11 +7,7 @@
 use super::{KeptStates, folder::FolderIndex, served::ServedFiles};
 use crate::program::{
     FilesError,
-    files::{
-        self,
-        entries::{is_same, list_files},
-        local::may_be_local,
-    },
+    files::{self, is_same, list_files, may_be_local},
 };
 use quorate_gateway::RemovedFiles;
 use quorate_types::Digest;

@@ -16,11 +16,7 @@ use super::{
     packed::{PATH_BYTES_MAX, is_below_roots},
     stamps::{ContentIds, HashCache},
 };
-use crate::program::files::{
-    self, ROOTS,
-    entries::is_same,
-    local::{has_pid_name, is_local_name, is_pid_file},
-};
+use crate::program::files::{self, ROOTS, has_pid_name, is_local_name, is_pid_file, is_same};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;
 use quorate_system::files::short;

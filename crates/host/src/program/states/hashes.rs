@@ -8,7 +8,7 @@ use super::{
 };
 use crate::program::{
     FilesError,
-    files::{self, entries::hash_file},
+    files::{self, hash_file},
     versions::STATE_DAMAGED,
 };
 use quorate_system::files::{ignore_not_found, short, sync_parent};

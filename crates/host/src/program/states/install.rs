@@ -9,10 +9,7 @@ use super::{
 };
 use crate::program::{
     FilesError, Preamble, ProgramPlan,
-    files::{
-        self,
-        entries::{copy_all, copy_entry, is_same, list_files},
-    },
+    files::{self, copy_all, copy_entry, is_same, list_files},
     plan::InheritedFiles,
     versions::linked,
 };

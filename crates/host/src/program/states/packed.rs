@@ -30,12 +30,7 @@ use super::{
 };
 use crate::program::{
     FilesError,
-    files::{
-        ROOTS,
-        copying::{Holes, write_sparsely},
-        entries::{hash_entry, is_same},
-        local::may_be_local,
-    },
+    files::{Holes, ROOTS, hash_entry, is_same, may_be_local, write_sparsely},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use layout::{Piece, copy_exactly};
@@ -335,7 +330,7 @@ impl Write for Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::files::entries::hash_file;
+    use crate::program::files::hash_file;
     use quorate_types::{Index, UnixMillis};
 
     fn manifest() -> Manifest {

@@ -13,7 +13,7 @@
 
 use crate::program::{
     FilesError,
-    files::{self, ROOTS, entries::sync_all},
+    files::{self, ROOTS, sync_all},
     states::KeptStates,
 };
 use quorate_system::files::{make_folder, rename, sync_parent, write};

@@ -7,10 +7,7 @@
 //! Stamps are not trusted after a reboot, which may have lost data and kept the `ctime`. Nor are
 //! they on other file systems: on tmpfs, a write through `mmap` can leave the `ctime` unchanged.
 
-use crate::program::files::{
-    STAMPS_FILE,
-    entries::{hash_entry, hash_file},
-};
+use crate::program::files::{STAMPS_FILE, hash_entry, hash_file};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
 use quorate_types::Digest;

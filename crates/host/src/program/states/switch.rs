@@ -6,7 +6,7 @@ use super::{
 };
 use crate::program::{
     FilesError, Preamble,
-    files::{self, entries::sync_all},
+    files::{self, sync_all},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::{

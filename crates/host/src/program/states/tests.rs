@@ -1,10 +1,7 @@
 use super::*;
 use crate::program::{
     Preamble, ProgramPlan,
-    files::{
-        self, PYTHON_CACHE,
-        entries::{copy_all, list_files},
-    },
+    files::{self, PYTHON_CACHE, copy_all, list_files},
 };
 use quorate_types::UnixMillis;
 use std::{

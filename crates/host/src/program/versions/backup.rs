@@ -5,10 +5,7 @@ use super::{FIRST_FILE, ProgramVersions, READY_FILE, linked, system_record, vers
 use crate::{
     program::{
         FilesError,
-        files::{
-            PYTHON_CACHE,
-            entries::{copy_all, copy_entry, list_entries},
-        },
+        files::{PYTHON_CACHE, copy_all, copy_entry, list_entries},
     },
     text::parse_digest,
 };

@@ -3,7 +3,7 @@
 use super::{FIRST_FILE, ProgramVersions, Unhashed, hash_files, hash_version};
 use crate::program::{
     FilesError, Preamble, ProgramPlan,
-    files::{copy_files, entries::remove},
+    files::{copy_files, remove},
 };
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::files::{make_folder, write};

@@ -6,7 +6,6 @@
 //! | module | job |
 //! |---|---|
 //! | this one | derives a start from the image's configuration |
-//! | `rules` | holds what a version adds to its image: volumes and a port |
 //! | `words` | splits `--run` into words |
 //! | `volumes` | places the volumes, and fills new ones |
 //! | `outside` | notices data outside the volumes |

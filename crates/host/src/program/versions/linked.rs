@@ -7,10 +7,7 @@
 
 use crate::program::{
     FilesError,
-    files::{
-        self,
-        entries::{copy_entry, hash_entry, list_files},
-    },
+    files::{self, copy_entry, hash_entry, list_files},
 };
 use quorate_proof::sha256;
 use quorate_types::Digest;

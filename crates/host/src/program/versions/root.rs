@@ -36,7 +36,7 @@ use super::{ProgramVersions, UNFINISHED_PREFIX};
 use crate::{
     program::{
         FilesError, Preamble,
-        files::entries::{hash_file, remove, sync_all},
+        files::{hash_file, remove, sync_all},
     },
     text::parse_digest,
 };

@@ -10,6 +10,9 @@ use std::{
     path::Path,
 };
 
+/// The record in a version's folder.
+pub(crate) const RECORD_FILE: &str = "system";
+
 const FILES_MAX: usize = 8_192;
 const HASHES_MAX: usize = 8;
 const BYTES_MAX: usize = 64 << 20;
@@ -82,9 +85,6 @@ impl SystemRecord {
         changed
     }
 }
-
-/// The record in a version's folder, and the paths that had changed at its last start.
-pub(crate) const RECORD_FILE: &str = "system";
 
 /// Copies the record from one folder of a version to another.
 pub(crate) fn copy_record(from: &Path, to: &Path) -> io::Result<()> {

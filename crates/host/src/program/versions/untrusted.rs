@@ -9,10 +9,7 @@ use super::{
 };
 use crate::program::{
     FilesError,
-    files::{
-        LINKED,
-        entries::{list_files, remove},
-    },
+    files::{LINKED, list_files, remove},
 };
 use quorate_types::Digest;
 use std::{

@@ -6,12 +6,7 @@ use super::{
 };
 use crate::program::{
     Preamble,
-    files::{
-        self, ROOTS,
-        copying::{Holes, hole_bytes},
-        entries::{copy_all, copy_entry},
-        local::{is_local_name, may_be_local},
-    },
+    files::{self, Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local},
     states::stamps::{ContentIds, HashCache, Stamp},
 };
 use quorate_replica::checkpoints::FileTime;

@@ -7,11 +7,7 @@
 use super::{Listing, Name, list_roots};
 use crate::program::{
     Preamble,
-    files::{
-        self,
-        copying::{Holes, mirror},
-        entries::copy_entry_with,
-    },
+    files::{self, Holes, copy_entry_with, mirror},
     states::stamps::{ContentIds, Stamp},
 };
 use quorate_system::files::short;

@@ -4,7 +4,7 @@
 
 use crate::program::{
     Notice, NoticeBoard,
-    files::{self, local::is_cache},
+    files::{self, is_cache},
 };
 use std::{
     collections::BTreeSet,

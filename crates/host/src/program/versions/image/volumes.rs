@@ -6,7 +6,7 @@
 
 use crate::program::{
     FilesError, ImageConfig, ImageRules, Preamble,
-    files::{self, entries::copy_entry},
+    files::{self, copy_entry},
     rules::volumes::{is_reserved, plain},
     versions::root::{Found, Lookup},
 };

@@ -2,9 +2,8 @@
 
 use super::*;
 use crate::program::{
-    files::entries::copy_all,
-    states::KeptStates,
-    states::{StateFile, served::ServedFiles, stamps::REHASH_PERIOD},
+    files::copy_all,
+    states::{KeptStates, StateFile, served::ServedFiles, stamps::REHASH_PERIOD},
 };
 
 impl Instance {

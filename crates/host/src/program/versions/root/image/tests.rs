@@ -1,6 +1,6 @@
 use crate::program::{
     Image, RootId,
-    files::entries::list_files,
+    files::list_files,
     versions::{
         ProgramVersions,
         root::{
