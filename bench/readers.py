@@ -3,6 +3,10 @@
 The watchers send what `watch` sends, but verify nothing, because they share the replicas' cores.
 """
 
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
 import asyncio
 import random
 import secrets
@@ -24,11 +28,11 @@ def audit_rate(cluster: Cluster) -> float:
 
 
 def compare_audits(binary: Path, port: int) -> None:
-    with running(Namespace(binary=binary, port=port)) as signed:
-        with running(Namespace(binary=binary, port=port + 10)) as unsigned:
-            signed.bench("-c 64 -d 15s --sign")
-            unsigned.bench("-c 64 -d 15s")
-            rounds = [(audit_rate(signed), audit_rate(unsigned)) for _ in range(ROUNDS)]
+    first, second = (running(Namespace(binary=binary, port=port + gap)) for gap in [0, 10])
+    with first as signed, second as unsigned:
+        signed.bench("-c 64 -d 15s --sign")
+        unsigned.bench("-c 64 -d 15s")
+        rounds = [(audit_rate(signed), audit_rate(unsigned)) for _ in range(ROUNDS)]
     print(f"entries per second in audits, signed and unsigned: {[*map(rounded, rounds)]}")
     print(f"median ratio: {median(own / other for own, other in rounds):.2f}")
 

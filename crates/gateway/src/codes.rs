@@ -231,7 +231,7 @@ codes! {
          request again for another tenant. Add that header to the signature's components.";
     READ_MALFORMED = 400 "read-malformed":
         "Quorate-Read must be sent once, as `current` or as `after=N` with a log index. Without \
-         the header, the request is ordered. In `log/checkpoint?after=SIZE`, SIZE must be a number.";
+         the header, the request is ordered. In `log/checkpoint?after=SIZE`, SIZE is a number.";
     FORWARDED_MALFORMED = 400 "forwarded-malformed":
         "Quorate-Forwarded must be one small number. Only gateways set this header, so remove it.";
     GROUP_WRONG = 421 "group-wrong":

@@ -76,7 +76,7 @@ impl Module {
         let parts = name.split('/').filter(|part| !["mod", "lib"].contains(part));
         let path: Vec<String> = parts.map(str::to_owned).collect();
         let lines = source.text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        let code = lines.collect::<Vec<_>>().join("\n");
+        let code = lines.collect::<Vec<_>>().join("\n").replace("pub(in crate::", "pub(in ");
         let (production, tests) = code.split_once("mod tests {").unwrap_or((&code, ""));
         let mut uses = named_paths(production, &path);
         let production_uses = if name.contains("tests") { 0 } else { uses.len() };

@@ -43,7 +43,7 @@ enum Naming {
     Unknown(String),
 }
 
-/// A replay in progress. Unless the service is certain, it runs in two ways while the log fits both.
+/// A replay. Unless the service is certain, it runs in two ways while the log fits both.
 pub(super) struct StateReplay<'a> {
     policies: &'a PolicyChain,
     naming: Naming,

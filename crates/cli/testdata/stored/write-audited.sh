@@ -24,7 +24,7 @@ END
 put() { "$quorate" curl -X PUT -d "$@" "http://127.0.0.1:$port/kv/order?x=1"; }
 write() {
   "$quorate" dev --dir "$1.cluster" --port "$port" "${@:2}" & local dev=$!
-  trap "kill $dev" ERR; sleep 10
+  trap 'kill $dev' ERR; sleep 10
   local key='Idempotency-Key: "0123456789012345678901"'
   put one -H 'X-Amount: 100.00' --sign client.key --policy "$1.cluster/policy.txt"
   put two -H "$key" -H 'Cookie: a=1' --policy "$1.cluster/policy.txt"

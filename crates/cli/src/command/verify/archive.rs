@@ -111,7 +111,7 @@ fn verify(
             }
             next = index + 1;
             let logged = Entry::parse(&item.entry)
-                .map_err(|error| Finding::at(index, error.code(), &error))?;
+                .map_err(|error| Finding::at(index, error.code(), error))?;
             if entry.is_none_or(|entry| entry == index) {
                 exchanges.check(&logged, item.exchange.as_ref())?;
                 summary.entries += 1;

@@ -28,6 +28,23 @@ fn set_interval(members: &Consortium<'_>, entries: u64) {
     }
 }
 
+/// Audits the backup and returns its size. Then saves a report on a log that has grown since.
+fn audit_and_go_on(user: &User, url: &str) -> u64 {
+    let report = user.line(&format!("{AUDIT} cluster/policy.txt {SECRET} backup")).exits(0).json();
+    assert!(report["re_executed"] == true && report["re_executed_from"].is_u64(), "{report}");
+    user.line(&format!("curl {url}/dropped")).exits(0);
+    let last = user.line(&format!("{AUDIT} cluster/policy.txt {url}")).exits(0);
+    user.write("last.json", last.stdout);
+    report["size"].as_u64().unwrap()
+}
+
+fn check_rollback(user: &User, from: u64) {
+    let audit = format!("{AUDIT} cluster/r5/policy.txt {SECRET} later");
+    assert_eq!(user.line(&audit).exits(0).json()["re_executed"], true);
+    let rollback = user.line(&format!("{audit} --since last.json")).exits(3).stdout;
+    assert!(rollback.contains(&format!("has dropped entries {from} to")), "{rollback}");
+}
+
 #[test]
 fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     let (user, port) = (User::new(), free_ports());
@@ -54,11 +71,7 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
         members.status(0)["log"]["kept_from"].as_u64() > Some(1)
     });
     assert!(members.operate(0, "snapshot backup").exits(0).stdout.contains("signed by"));
-    let report = user.line(&format!("{AUDIT} cluster/policy.txt {SECRET} backup")).exits(0).json();
-    assert!(report["re_executed"] == true && report["re_executed_from"].is_u64(), "{report}");
-    user.line(&format!("curl {}/dropped", members.url(0))).exits(0);
-    let last = user.line(&format!("{AUDIT} cluster/policy.txt {}", members.url(0))).exits(0);
-    user.write("last.json", last.stdout);
+    let backed_up = audit_and_go_on(&user, &members.url(0));
     for folder in 0..4 {
         members.kill(folder);
         fs::rename(
@@ -91,10 +104,7 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     assert_eq!(count(&members, 4), answered + 1);
     // The new members sign the state again.
     assert!(members.operate(5, "snapshot later").exits(0).stdout.contains("signed by"));
-    let audit = format!("{AUDIT} cluster/r5/policy.txt {SECRET} later");
-    assert_eq!(user.line(&audit).exits(0).json()["re_executed"], true);
-    let rollback = user.line(&format!("{audit} --since last.json")).exits(3).stdout;
-    assert!(rollback.contains(&format!("has dropped entries {} to", report["size"])), "{rollback}");
+    check_rollback(&user, backed_up);
 
     // Without an interval, peers must still supply the state that the pruned log needs.
     set_interval(&members, 0);

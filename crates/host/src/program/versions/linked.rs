@@ -308,7 +308,7 @@ pub(crate) fn relink(files: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Points all of a version's outward links at the folder beside it, even if that lacks their target.
+/// Points a version's outward links at the folder beside it, even if that lacks their target.
 pub(crate) fn confine(files: &Path) -> io::Result<()> {
     let folder = folder_of(&files.canonicalize()?);
     outward_links(files)?.iter().try_for_each(|name| replace_link(files, name, &folder.join(name)))

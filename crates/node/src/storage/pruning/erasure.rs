@@ -1,7 +1,7 @@
 //! Finds the requests that are past `log.erase_after_days`, and what their erasure waits for.
 //!
-//! A request is *overdue* once both this clock and the newest entry's time say so. It then has up to
-//! three copies: in the log, in the write-ahead log, and as its effect in an old snapshot.
+//! A request is *overdue* once both this clock and the newest entry's time say so. It then has up
+//! to three copies: in the log, in the write-ahead log, and as its effect in an old snapshot.
 
 use super::limits::{Needed, Reader, before, days, end_time, first_since};
 use quorate_config::Config;
@@ -110,8 +110,8 @@ impl Deadline {
     }
 }
 
-/// Computes a seal for the last slot before `size`, unless the log has one. A replica seals only its
-/// snapshots, and a quiet log may have none near the deadline.
+/// Computes a seal for the last slot before `size`, unless the log has one. A replica seals only
+/// its snapshots, and a quiet log may have none near the deadline.
 pub(super) fn missing_seal(reader: &Reader, size: u64) -> Result<Option<Seal>, LogError> {
     let (first, mut signatures) = match reader.seal_up_to(size) {
         Some(seal) => (seal.size, Signatures::from_digest(seal.signatures)),

@@ -214,12 +214,12 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
     let deploy =
         |line: &str, decided: &[Digest]| versions.add_deployed(line, files, decided).unwrap().0;
     let (old, raised) = (deploy("next", &[]), deploy(&Preamble::NEWEST.join("next"), &[]));
-    assert_eq!(status(&versions, Some(old), Audience::Public).agree, ["folder", "contained"]);
+    assert_eq!(status(versions, Some(old), Audience::Public).agree, ["folder", "contained"]);
     assert_eq!(
-        status(&versions, Some(old), Audience::Public).warnings[0].code,
+        status(versions, Some(old), Audience::Public).warnings[0].code,
         "program-old-edition"
     );
-    assert_eq!(status(&versions, Some(raised), Audience::Public).warnings, []);
+    assert_eq!(status(versions, Some(raised), Audience::Public).warnings, []);
     assert_eq!(deploy("next", &[raised]), raised);
     for missing in [old, raised] {
         fs::remove_dir_all(versions.folder(&missing)).unwrap();
@@ -239,7 +239,7 @@ fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
     assert_eq!(["trace", "edition-1"].map(|it| deploy(&[it, "own-port-6400"], &[])), [None; 2]);
     let version = deploy(&["trace", "edition-1", "own-port-6400"], &[]).unwrap();
     assert_eq!(
-        status(&versions, Some(version), Audience::Public).agree.last().unwrap(),
+        status(versions, Some(version), Audience::Public).agree.last().unwrap(),
         "own-port-6400"
     );
     assert_eq!(deploy(&[], &[version]), Some(version));
