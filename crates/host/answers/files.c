@@ -150,7 +150,9 @@ static uint64_t file_ns(void) {
 
 /* Turns real attributes into agreed ones, unless only the tracer knows their time. */
 static int agree(const struct request *request, const struct receipt *receipt, struct wide *file) {
-    if (file->modified.nanoseconds % MILLISECOND) {
+    int is_written = file->modified.seconds == file->changed.seconds &&
+                     file->modified.nanoseconds == file->changed.nanoseconds;
+    if (is_written || file->modified.nanoseconds % MILLISECOND) {
         uint64_t now = file_ns();
         if (!now || may_be_python(request)) return 0;
         file->modified = (struct time){now / SECOND, now % SECOND};

@@ -4,8 +4,7 @@
 //! instances, and by much more in a replay. So before each request, the files written since the
 //! previous one get the previous one's agreed time.
 //!
-//! A real time is practically never a whole millisecond. So from edition 3 on, such a time counts
-//! as one that the program has set, and stays.
+//! From edition 3 on, a time that the program has set to a whole millisecond stays.
 
 use crate::program::{FilesError, files};
 use quorate_system::files::short;
@@ -139,7 +138,17 @@ impl FileTimes {
 
 fn has_set_time(path: &Path) -> bool {
     let found = short(path).and_then(|path| path.symlink_metadata());
-    found.is_ok_and(|found| found.mtime_nsec() % 1_000_000 == 0)
+    found.is_ok_and(|found| {
+        let times = [[found.mtime(), found.mtime_nsec()], [found.ctime(), found.ctime_nsec()]];
+        let [modified, changed] = times.map(|time| time.map(i64::cast_unsigned));
+        is_set_time(modified, changed)
+    })
+}
+
+/// Whether somebody has set a modification time, in seconds and nanoseconds. One write in a million
+/// falls on a whole millisecond too, but it gives the file the same time of change.
+pub(crate) fn is_set_time(modified: [u64; 2], changed: [u64; 2]) -> bool {
+    (modified[1] as u32).is_multiple_of(1_000_000) && modified != changed
 }
 
 /// Refuses a file system with coarse times, on which every real time would look like a set one.
@@ -168,6 +177,13 @@ fn check_probe(stored_nanos: i64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_write_on_a_whole_millisecond_is_not_a_set_time() {
+        assert!(is_set_time([9, 5_000_000], [9, 5_000_001]));
+        assert!(!is_set_time([9, 5_000_000], [9, 5_000_000]));
+        assert!(!is_set_time([9, 5_000_001], [10, 0]));
+    }
 
     #[test]
     fn files_get_the_time_of_the_request_that_wrote_them() {

@@ -1,7 +1,7 @@
 //! Gives the files in a program's folders the same attributes and order at every instance.
 //!
 //! The replica dates written files only before the next request. Until then a file has the real
-//! time, which is no whole millisecond, and the tracer reports the agreed one instead.
+//! time, and the tracer reports the agreed one instead.
 //!
 //! From edition 3 on, no file appears to have holes, because a copy may have them elsewhere.
 //! The files of a root then get equal attributes too. On an overlay, a file's real number depends
@@ -15,7 +15,7 @@ use super::{
     identities::{Identities, Identity, short_hash},
     library::{self, Library},
 };
-use crate::program::files::is_python;
+use crate::program::files::{file_times::is_set_time, is_python};
 use lookup::{outside, plain_metadata, resolve};
 use quorate_system::files::short;
 use rustix::fs::{Mode, OFlags};
@@ -178,9 +178,14 @@ impl Attributes {
         let (inode, size, modified, times) =
             if stat.is_statx { (4, 5, 14, 8..16) } else { (1, 6, 11, 9..15) };
         let is_folder = mode as u32 & libc::S_IFMT == libc::S_IFDIR;
-        let is_dated = (words[modified + 1] as u32).is_multiple_of(1_000_000);
+        let time_at = |word: usize| [words[word], words[word + 1]];
+        let is_dated = if self.edition >= 3 {
+            is_set_time(time_at(modified), time_at(if stat.is_statx { 12 } else { 13 }))
+        } else {
+            (words[modified + 1] as u32).is_multiple_of(1_000_000)
+        };
         let now = now.filter(|_| !is_dated && !is_python(&stat.path));
-        let time = now.map_or([words[modified], words[modified + 1]], timespec);
+        let time = now.map_or(time_at(modified), timespec);
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
         let identity = match self.name_in_folders(&stat.path) {
             Some(name) => self.identify(thread, &stat, &name, (words[inode], real), time),
