@@ -1,4 +1,4 @@
-//! Determines which commit is being built, for `version --verbose`. It never guesses.
+//! Determines which commit is being built, and how, for `version --verbose`. It never guesses.
 
 use std::{
     env, fs,
@@ -10,6 +10,7 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let package = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     println!("cargo::rustc-env=QUORATE_COMMIT={}", describe_commit(&package));
+    println!("cargo::rustc-env=QUORATE_OPT_LEVEL={}", env::var("OPT_LEVEL").unwrap_or_default());
 }
 
 /// Returns the commit, and where that information comes from.

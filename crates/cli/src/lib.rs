@@ -9,7 +9,7 @@
 //! | `arguments`, `setup`, `wait` | parse the arguments that several commands take |
 //! | `runtime` | runs asynchronous code, and waits for signals |
 //! | `console`, `log` | write results and events, as text or JSON |
-//! | `notices` | prints what the tracer notices about a program |
+//! | `notices`, `optimisation` | print what the tracer notices, and that a build is slow |
 //! | `failure` | defines exit codes, and errors with a code and a hint |
 //! | `files`, `keys` | read and write files and clients' keys |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
@@ -52,6 +52,7 @@ mod members;
 mod notices;
 #[cfg(target_os = "linux")]
 mod operations;
+mod optimisation;
 #[cfg(target_os = "linux")]
 mod overlay;
 mod policies;

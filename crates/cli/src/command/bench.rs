@@ -119,6 +119,7 @@ pub(crate) struct Bench {
 impl Bench {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let targets = parse_endpoints(&self.target)?;
+        crate::optimisation::note_if_missing(console);
         block_on(self.measure(targets, console))?
     }
 

@@ -122,6 +122,7 @@ type Processes = (Vec<Replica>, Vec<layer2::LocalSequencer>);
 impl Dev {
     /// Runs the cluster until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        crate::optimisation::note_if_missing(console);
         if self.session.session {
             return session::run(&self, console);
         }

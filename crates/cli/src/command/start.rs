@@ -1,6 +1,6 @@
 //! `quorate start`: runs one replica or one sequencer. `quorate sequencer` runs only the latter.
 
-use crate::{Console, Exit, Failure, Program, files, log::LogArgument, setup};
+use crate::{Console, Exit, Failure, Program, files, log::LogArgument, optimisation, setup};
 use quorate_config::{SequencerConfig, create_service};
 use quorate_node::{Ended, RunOptions, changed_settings};
 use quorate_types::Epoch;
@@ -88,6 +88,9 @@ impl Start {
             ));
         }
         let _log = self.log.start(console.is_json())?;
+        if optimisation::is_missing() {
+            tracing::info!("{}", optimisation::ADVICE);
+        }
         if let Some(warning) = setup::development_warning(&self.config, setup::END_DEVELOPMENT) {
             tracing::warn!(code = setup::DEVELOPMENT_PUBLIC, "{warning}");
         }

@@ -30,7 +30,7 @@ impl Version {
             version: env!("CARGO_PKG_VERSION"),
             commit: env!("QUORATE_COMMIT"),
             target: format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS),
-            profile: if cfg!(debug_assertions) { "debug" } else { "release" },
+            profile: if crate::optimisation::is_missing() { "debug" } else { "release" },
             engines: EngineKind::ALL.map(EngineKind::name).to_vec(),
             services: program.services().names().collect(),
             formats: &[
