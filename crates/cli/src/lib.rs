@@ -12,6 +12,7 @@
 //! | `notices`, `optimisation` | print what the tracer notices, and that a build is slow |
 //! | `failure` | defines exit codes, and errors with a code and a hint |
 //! | `files`, `keys` | read and write files and clients' keys |
+//! | `own_member` | finds the member of `$QUORATE_CONFIG` |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
 //! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
 //! | `groups` | has the options for groups, selects one's policy, and asks for their status |
@@ -55,6 +56,8 @@ mod operations;
 mod optimisation;
 #[cfg(target_os = "linux")]
 mod overlay;
+#[cfg(target_os = "linux")]
+mod own_member;
 mod policies;
 mod program;
 mod runtime;

@@ -3,7 +3,9 @@
 use crate::{
     Failure,
     arguments::parse_url,
-    files, groups, http, sites, status,
+    files, groups, http,
+    own_member::LOCAL_GATEWAY,
+    sites, status,
     trust::{CacertArgument, transport_hint},
 };
 use quorate_client::{Endpoint, plain};
@@ -23,19 +25,26 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 #[derive(clap::Args)]
 pub(crate) struct TargetArguments {
     /// The quorate.toml of this organisation's replica, which runs on this machine. `deploy` also
-    /// takes a sequencer's, or one for each group
+    /// takes a sequencer's, or one for each group [default without a URL: $QUORATE_CONFIG]
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
     pub(crate) config: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) cacert: CacertArgument,
-    /// A gateway of a cluster on this machine
-    #[arg(default_value = "http://127.0.0.1:7400")]
-    pub(crate) url: String,
+    /// A gateway of a cluster on this machine [default: `http://127.0.0.1:7400`]
+    pub(crate) url: Option<String>,
 }
 
 impl TargetArguments {
+    /// Selects the operator's own member, unless the arguments select something.
+    pub(crate) fn default_to(&mut self, config: Option<PathBuf>) {
+        if self.config.is_empty() && self.url.is_none() {
+            self.config.extend(config);
+        }
+    }
+
     async fn status(&self) -> Result<Status, Failure> {
-        status::fetch(&self.cacert.authorities(), &parse_url(&self.url)?.endpoint).await
+        let url = parse_url(self.url.as_deref().unwrap_or(LOCAL_GATEWAY))?;
+        status::fetch(&self.cacert.authorities(), &url.endpoint).await
     }
 
     /// Returns the replicas of one group.

@@ -30,6 +30,7 @@ pub(crate) struct Accept {
     lose_blocks: u64,
     /// Your replica's quorate.toml. The replica must be running
     #[arg(long, value_name = "FILE")]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
 }
 
@@ -38,6 +39,7 @@ pub(crate) struct Accept {
 pub(crate) struct Withdraw {
     /// Your replica's quorate.toml
     #[arg(long, value_name = "FILE")]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
 }
 

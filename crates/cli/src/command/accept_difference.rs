@@ -71,7 +71,8 @@ enum Progress {
 
 impl AcceptDifference {
     /// Records the acceptance, and waits for the replay if it takes effect.
-    pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+    pub(crate) fn run(mut self, console: &Console) -> Result<Exit, Failure> {
+        self.target.default_to(crate::own_member::config());
         block_on(async {
             let target = self.target.replicas().await?;
             let mut recorded = Vec::new();

@@ -31,6 +31,7 @@ const WRITER: &str = "command";
 pub(crate) struct Archive {
     /// The replica's quorate.toml
     #[arg(long)]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
     /// The archive folder; created if it does not exist
     #[arg(long, value_name = "FOLDER")]

@@ -135,8 +135,9 @@ impl Deploy {
             && again.contains("://")
             && self.target.config.is_empty()
         {
-            self.target.url = std::mem::take(again);
+            self.target.url = Some(std::mem::take(again));
         }
+        self.target.default_to(crate::own_member::config());
 
         let variables = crate::setup::read_env_file(self.env_file.as_deref())?;
         block_on(async {

@@ -49,6 +49,7 @@ pub(crate) struct Ack {
 struct Source {
     /// The quorate.toml of the replica that holds the evidence
     #[arg(long, value_name = "FILE", default_value = "quorate.toml")]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
 }
 

@@ -15,6 +15,7 @@ pub(crate) enum MemberCommand {
     Export {
         /// Your replica's quorate.toml
         #[arg(long, value_name = "FILE")]
+        #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
         config: PathBuf,
     },
 }

@@ -4,6 +4,7 @@ use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
     members::{fetch, printable, upgrade_warning},
+    own_member,
     runtime::block_on,
     status,
     trust::CacertArgument,
@@ -22,13 +23,15 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct ProposalsCommand {
     #[command(flatten)]
     cacert: CacertArgument,
-    /// A gateway or an operations listener
-    url: String,
+    /// A gateway or an operations listener [default: the member that $QUORATE_CONFIG names, or else
+    /// `http://127.0.0.1:7400`]
+    url: Option<String>,
 }
 
 impl ProposalsCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let (endpoint, authorities) = (parse_url(&self.url)?.endpoint, self.cacert.authorities());
+        let endpoint = own_member::endpoint(self.url.as_deref(), own_member::config().as_deref())?;
+        let authorities = self.cacert.authorities();
         let mut page = block_on(fetch(&authorities, &endpoint))??;
         block_on(ask_for_reasons(&authorities, &mut page))?;
         let mut lines =
@@ -43,9 +46,7 @@ impl ProposalsCommand {
                 "\nwaiting version: {}",
                 printable(&status::acceptances_text(deployment))
             ));
-            lines.push(
-                "to accept it, run `quorate deploy` with the same --run and --files".to_owned(),
-            );
+            lines.push("to accept it, run `quorate deploy` with the same options".to_owned());
         }
         let mut json = serde_json::json!(page);
         json["deployment"] = serde_json::json!(deployment);

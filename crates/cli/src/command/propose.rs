@@ -232,6 +232,7 @@ pub(crate) struct Common {
     without: Vec<String>,
     /// Your replica's quorate.toml. The replica must be running
     #[arg(long, value_name = "FILE")]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
 }
 

@@ -26,6 +26,7 @@ use std::path::PathBuf;
 pub(crate) struct Restore {
     /// The quorate.toml of a replica or a sequencer
     #[arg(long)]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
     /// The folder that `quorate snapshot` created
     #[arg(value_name = "BACKUP")]

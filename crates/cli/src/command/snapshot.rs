@@ -47,6 +47,7 @@ use std::{
 pub(crate) struct Snapshot {
     /// The quorate.toml of a replica or a sequencer
     #[arg(long)]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
     /// Do not execute the requests again; check only the format and the newest head. Also keep a
     /// backup that lacks a state

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 pub(crate) struct Start {
     /// The quorate.toml of a replica or a sequencer, or a sequencer.toml
     #[arg(long)]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
     /// Serve other machines over plain HTTP: for a gateway behind a front end that terminates TLS,
     /// or on a trusted network

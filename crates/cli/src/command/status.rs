@@ -7,8 +7,8 @@ mod sequencer;
 
 use crate::{
     Console, Exit, Failure,
-    arguments::parse_url,
     groups::{self, GroupSummary},
+    own_member,
     runtime::block_on,
     sites,
     status::{
@@ -36,9 +36,9 @@ const AHEAD_MS_MIN: u64 = 5_000;
 pub(crate) struct StatusCommand {
     #[command(flatten)]
     cacert: CacertArgument,
-    /// A gateway, an operations listener, or a sequencer
-    #[arg(default_value = "http://127.0.0.1:7400")]
-    url: String,
+    /// A gateway, an operations listener, or a sequencer [default: the member that $QUORATE_CONFIG
+    /// names, or else `http://127.0.0.1:7400`]
+    url: Option<String>,
     /// Fail unless the member is ready, votes, and has its instance in step. Wait for this before
     /// you restart the next member
     #[arg(long)]
@@ -47,7 +47,7 @@ pub(crate) struct StatusCommand {
 
 impl StatusCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let endpoint = parse_url(&self.url)?.endpoint;
+        let endpoint = own_member::endpoint(self.url.as_deref(), own_member::config().as_deref())?;
         let authorities = self.cacert.authorities();
         let mut document = block_on(fetch_document(&authorities, &endpoint))??;
         let listed: Vec<_> = serde_json::from_value(document["groups"].clone()).unwrap_or_default();

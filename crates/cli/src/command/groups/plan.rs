@@ -26,6 +26,7 @@ pub(crate) struct Plan {
     faulty: Option<u32>,
     /// Your replica's quorate.toml
     #[arg(long, value_name = "FILE")]
+    #[arg(env = crate::own_member::VARIABLE, hide_env_values = true)]
     config: PathBuf,
 }
 
