@@ -86,7 +86,8 @@ pub(crate) enum Command {
     Status(status::StatusCommand),
     /// Show the live status of all replicas
     Top(top::Top),
-    /// Back up a replica's certified data
+    /// Back up a replica's certified data; `backup` does the same
+    #[command(alias = "backup")]
     Snapshot(snapshot::Snapshot),
     /// Write the log to files that can be verified without the cluster
     Archive(archive::Archive),

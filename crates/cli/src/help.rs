@@ -1,4 +1,5 @@
-//! Groups the commands by task in the main help, and the options of long commands by topic.
+//! Groups the commands by task in the main help, and the options of long commands by topic. Their
+//! `-h` shows only the usual options.
 //!
 //! The list stays one paragraph after `Commands:`, in which only commands are indented by two
 //! spaces, because scripts read it.
@@ -13,10 +14,10 @@ const TASKS: [(&str, &[&str]); 9] = [
     ),
     ("Set up and run a cluster", &["member", "init", "start", "deploy", "groups"]),
     ("Change the members", &["propose", "proposals", "accept", "withdraw", "join", "recover"]),
-    ("Run the session tier", &["session", "gate"]),
     ("Watch and repair a cluster", &["status", "top", "evidence", "accept-difference"]),
     ("Back up and audit", &["snapshot", "restore", "archive", "audit"]),
     ("Test and measure", &["fault", "bench", "sim"]),
+    ("Run the session tier", &["session", "gate"]),
     ("Get help", &["explain", "completions", "man", "version"]),
 ];
 
@@ -51,6 +52,44 @@ const TOPICS: [(Option<&str>, &str); 9] = [
     (Some("The session tier"), "session database sealed save at_once max_time workers"),
 ];
 
+/// The options that `-h` shows, for the commands whose complete help does not fit a screen.
+const USUAL: [(&str, &str); 11] = [
+    ("dev", "image run files env-file dir port checkpoint-entries"),
+    ("determinism", "image run files env-file replay record"),
+    ("init", "name dir member image run files env-file checkpoint-entries"),
+    ("deploy", "config image run files env-file again"),
+    ("join", "policy cacert dir image run files env-file"),
+    ("recover", "from config member dir signed"),
+    ("curl", "request header data json include sign policy cacert save"),
+    ("proxy", "policy cacert listen"),
+    ("audit", "policy cacert config since"),
+    ("bench", "target connections duration method path body content-type verify policy"),
+    ("session", "replica listen keys make-keys door run files database"),
+];
+
+/// Leaves the other options out of `-h`, with the examples that use them and all further text.
+fn with_short_help(command: clap::Command) -> clap::Command {
+    let command = command.mut_subcommands(with_short_help);
+    let Some((_, usual)) = USUAL.iter().find(|(name, _)| *name == command.get_name()) else {
+        return command;
+    };
+    let is_usual = |name: &str| usual.split(' ').any(|usual| usual == name);
+    let complete = command.get_after_help().cloned().unwrap_or_default();
+    let text = complete.to_string();
+    let examples = text.split("\n\n").next().unwrap_or_default().split("\n  quorate ").skip(1);
+    let mut short = "Examples:".to_owned();
+    for example in examples {
+        if example.split(' ').filter_map(|word| word.strip_prefix("--")).all(is_usual) {
+            let _ = write!(short, "\n  quorate {example}");
+        }
+    }
+    let command = command.mut_args(|option| {
+        let is_hidden = option.get_long().is_some_and(|name| !is_usual(name));
+        option.hide_short_help(is_hidden)
+    });
+    command.after_long_help(complete).after_help(short + "\n\n`--help` shows all options.")
+}
+
 fn with_topics(mut command: clap::Command) -> clap::Command {
     let listed = TOPICS.iter().flat_map(|(heading, ids)| ids.split(' ').map(|id| (*heading, id)));
     for (position, (heading, id)) in listed.enumerate() {
@@ -82,7 +121,7 @@ pub(crate) fn grouped(arguments: clap::Command) -> clap::Command {
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Commands:{header:#}\n{list}\n\
          {header}Options:{header:#}\n{{options}}{{after-help}}"
     );
-    arguments.help_template(template).mut_subcommands(|command| {
+    with_short_help(arguments).help_template(template).mut_subcommands(|command| {
         if WITH_TOPICS.contains(&command.get_name()) { with_topics(command) } else { command }
     })
 }
@@ -114,6 +153,32 @@ mod tests {
             }
             pending.extend(command.get_subcommands().cloned());
         }
+    }
+
+    #[test]
+    fn the_short_help_of_each_command_fits_a_screen_and_has_its_usual_options() {
+        let mut root = crate::Program::new().arguments();
+        root.build();
+        let (mut pending, mut shortened) = (Vec::from_iter(root.get_subcommands().cloned()), 0);
+        while let Some(mut command) = pending.pop() {
+            let (help, name) = (command.render_help().to_string(), command.get_name());
+            assert!(help.lines().count() <= 50, "{help}");
+            if let Some((_, usual)) = USUAL.iter().find(|(listed, _)| *listed == name)
+                && command.get_after_long_help().is_some()
+            {
+                shortened += 1;
+                assert!(help.contains("Examples:\n  quorate "), "{help}");
+                for option in usual.split(' ') {
+                    assert!(
+                        help.contains(&format!("  --{option}"))
+                            || help.contains(&format!(", --{option}")),
+                        "{name} --{option}"
+                    );
+                }
+            }
+            pending.extend(command.get_subcommands().cloned());
+        }
+        assert_eq!(shortened, USUAL.len());
     }
 
     #[test]
