@@ -12,7 +12,7 @@
 //! | `notices`, `optimisation` | print what the tracer notices, and that a build is slow |
 //! | `failure` | defines exit codes, and errors with a code and a hint |
 //! | `files`, `keys` | read and write files and clients' keys |
-//! | `own_member` | finds the member of `$QUORATE_CONFIG` |
+//! | `own_member`, `saved_member` | find the member of `$QUORATE_CONFIG`, and read a saved one |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
 //! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
 //! | `groups` | has the options for groups, selects one's policy, and asks for their status |
@@ -61,6 +61,8 @@ mod own_member;
 mod policies;
 mod program;
 mod runtime;
+#[cfg(target_os = "linux")]
+mod saved_member;
 #[cfg(target_os = "linux")]
 mod session;
 #[cfg(target_os = "linux")]

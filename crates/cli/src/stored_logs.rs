@@ -3,6 +3,7 @@
 mod edits;
 mod forged;
 mod outsider;
+mod recovery;
 mod since;
 
 use crate::{

@@ -5,6 +5,7 @@ use crate::{
     backup::{Manifest, check_origin, failure as backup_failure, states::BackupStates},
     files, first_version, overlay, policies,
     runtime::block_on,
+    saved_member,
     setup::{LateMemberArguments, failure, print_tls_advice},
 };
 use quorate_config::{
@@ -37,7 +38,8 @@ pub(crate) struct Recover {
     /// The longest backup. Run `quorate snapshot` at every survivor first
     #[arg(long, value_name = "BACKUP")]
     from: PathBuf,
-    /// Any old member's quorate.toml, with its policy.txt beside it
+    /// The quorate.toml in your saved copy of an old member's folder. That folder also supplies the
+    /// policy, and by default the program's first version and its secrets
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
     /// The files of all new members, from `quorate member new`
@@ -46,7 +48,8 @@ pub(crate) struct Recover {
     /// Your folder from `quorate member new`
     #[arg(long)]
     dir: PathBuf,
-    /// For a program: a copy of each common.key in an old member's key folder
+    /// For a program: a copy of each common.key in an old member's key folder [default: those that
+    /// --config leads to]
     #[arg(long, value_name = "FILE", num_args = 1..)]
     secret: Vec<PathBuf>,
     /// In the second run: the recovery.txt of every new member
@@ -75,13 +78,10 @@ struct Source {
 }
 
 impl Recover {
-    pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+    pub(crate) fn run(mut self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let member = self.own.member(&self.dir, console)?;
         let (old, source) = self.open(program, console)?;
-        let member = LateMember {
-            credentials: old.file().outbox.with_credentials().cloned().collect(),
-            ..member
-        };
+        let member = self.complete(member, &old, console)?;
         self.check_program(&old, &member, &source, console)?;
         if old.destinations().is_some() {
             console.note(
@@ -135,6 +135,23 @@ impl Recover {
         }
         crate::setup::warn_of_public_development(&member.config_path(), console);
         Ok(exit)
+    }
+
+    /// Takes what the arguments leave out from the old member's folder.
+    fn complete(
+        &mut self,
+        mut member: LateMember,
+        old: &Config,
+        console: &Console,
+    ) -> Result<LateMember, Failure> {
+        if member.program.is_none() && member.service.is_none() {
+            member.program = saved_member::first_version(old, console)?;
+        }
+        if self.secret.is_empty() {
+            self.secret = saved_member::secrets(old, console);
+        }
+        member.credentials = old.file().outbox.with_credentials().cloned().collect();
+        Ok(member)
     }
 
     /// Returns the old configuration and the backup, if that can serve a recovery.

@@ -441,21 +441,14 @@ fn new_members_continue_from_a_backup_once_clients_trust_them() {
     };
     let recover = |folder: u16, more: &str| {
         let (old, all) = (config(0), files("member.toml", 8));
-        members.run_with(
-            &format!(
-                "recover --from backup --config {old} --member {all} --dir cluster/r{folder}{more}"
-            ),
-            &PROGRAM,
-        )
+        user.line(&format!(
+            "recover --from backup --config {old} --member {all} --dir cluster/r{folder}{more}"
+        ))
     };
-    let secret = " --secret cluster/r1/keys/common.key";
-    recover(4, "").fails(2, "recovery-invalid");
-    (4..8).for_each(|it| drop(recover(it, secret).exits(0)));
-    recover(4, &format!("{secret} --signed {}", files("recovery.txt", 7)))
-        .fails(2, "recovery-invalid");
-    (4..8).for_each(|it| {
-        drop(recover(it, &format!("{secret} --signed {}", files("recovery.txt", 8))).exits(0))
-    });
+    (4..8).for_each(|folder| drop(recover(folder, "").exits(0)));
+    let signed = |end| format!(" --signed {}", files("recovery.txt", end));
+    recover(4, &signed(7)).fails(2, "recovery-invalid");
+    (4..8).for_each(|folder| drop(recover(folder, &signed(8)).exits(0)));
     (4..8).for_each(|it| members.launch(it));
     members.wait_for_epoch(1);
 

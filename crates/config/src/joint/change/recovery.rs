@@ -328,6 +328,11 @@ fn read_secrets(
     };
     let first = configs.first().and_then(|config| config.secret.clone());
     let hashes = old.membership().map_or(Vec::from_iter(first), |_| old.secrets());
+    if hashes.is_empty() && given.len() > 1 {
+        let message = "only the first secret is known; get a newer old policy.txt, or pass only \
+                       keys/common.key with --secret, and agree on a new secret afterwards";
+        return Err(invalid(message).into());
+    }
     if hashes.is_empty() {
         return if given.len() == 1 { Ok(given) } else { Err(missing(&old.keys()).into()) };
     }

@@ -1,0 +1,90 @@
+//! Reads what a recovery needs from a saved copy of a member's folder: the program's first version,
+//! and the common secrets.
+
+use crate::{Console, Failure, files::canonical_folder, setup};
+use quorate_config::{
+    Config,
+    init::{ImageSpec, ProgramSpec},
+};
+use quorate_host::program::Image;
+use std::{fs, path::PathBuf};
+
+/// Returns the first version, and names its parts. Warns instead if the folder lacks one of them,
+/// because only the second run of `recover` needs them.
+pub(crate) fn first_version(
+    saved: &Config,
+    console: &Console,
+) -> Result<Option<ProgramSpec>, Failure> {
+    let table = &saved.file().instance;
+    let Some((plan, run)) = saved.program().zip(table.run.clone()) else { return Ok(None) };
+    let rules = plan.rules();
+    let root_option = if rules.image.is_some() { "--image" } else { "--root" };
+    let parts =
+        [(root_option, &plan.root), ("--files", &plan.files), ("--env-file", &plan.env_file)];
+    let parts =
+        Vec::from_iter(parts.iter().filter_map(|(name, path)| Some((name, path.as_ref()?))));
+    if let Some((_, path)) = parts.iter().find(|(_, path)| !path.exists()) {
+        let warning = format!(
+            "{} is missing; put it back, or pass the options of the program's first version",
+            path.display()
+        );
+        console.warning(crate::first_version::CODE, &warning);
+        return Ok(None);
+    }
+    note_default("the command", &crate::members::printable(&run), console);
+    for (option, path) in parts {
+        note_default(option, &path.display().to_string(), console);
+    }
+    let image = match plan.root.as_ref().zip(rules.image) {
+        Some((path, rules)) => {
+            Some(ImageSpec { image: Image::read(path).map_err(setup::refusal)?, rules, run: None })
+        }
+        None => None,
+    };
+    let root = match &image {
+        Some(spec) => Some(spec.image.archive.clone()),
+        None => setup::read_root(plan.root.as_deref())?,
+    };
+    Ok(Some(ProgramSpec {
+        run,
+        files: plan.files.as_deref().map(canonical_folder).transpose()?,
+        root,
+        image,
+        env_file: setup::read_env_file(plan.env_file.as_deref())?,
+        copies_files: true,
+        readiness: table.readiness(),
+        start_timeout_ms: Some(table.start_timeout_ms),
+        call_timeout_ms: Some(table.call_timeout_ms),
+        read_routes: table.read_routes.clone(),
+        // The chain supplies these.
+        checkpoint_entries: None,
+        mechanisms: None,
+        has_outbox: false,
+        edition: None,
+        own_ports: Default::default(),
+        replace: Vec::new(),
+    }))
+}
+
+/// Returns and names the files with a program's common secrets.
+pub(crate) fn secrets(saved: &Config, console: &Console) -> Vec<PathBuf> {
+    if saved.program().is_none() {
+        return Vec::new();
+    }
+    let entries = fs::read_dir(saved.keys()).into_iter().flatten().flatten();
+    let later = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("secret-"));
+    let mut folders = Vec::from_iter(later.map(|entry| entry.path()).chain([saved.keys()]));
+    folders.sort();
+    let mut files = Vec::from_iter(folders.iter().map(|folder| folder.join("common.key")));
+    files.retain(|file| file.exists());
+    for file in &files {
+        note_default("--secret", &file.display().to_string(), console);
+    }
+    files
+}
+
+fn note_default(what: &str, value: &str, console: &Console) {
+    if !console.is_json() {
+        console.note(format_args!("using {what} {value}"));
+    }
+}
