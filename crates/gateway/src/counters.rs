@@ -56,12 +56,17 @@ impl Counters {
             ("in_flight", Kind::Gauge, "Requests in progress.", self.in_flight() as u64),
             ("requests_total", Kind::Counter, "Requests received.", requests),
             ("proven_total", Kind::Counter, "Responses sent with a proof.", proven),
-            ("turned_away_total", Kind::Counter, "Connections above the limit.", rejected),
+            (
+                "turned_away_total",
+                Kind::Counter,
+                "Connections refused or replaced at the limit.",
+                rejected,
+            ),
         ] {
             single(out, &format!("{prefix}_{name}"), kind, help, value);
         }
         let refusals = format!("{prefix}_refusals_total");
-        declare(out, &refusals, Kind::Counter, "Refusals, by code.");
+        declare(out, &refusals, Kind::Counter, "Refusals, by `code`.");
         let names = codes::ALL.iter().map(|code| code.name).chain(["other"]);
         for (name, count) in names.zip(&self.0.refused) {
             let count = count.load(Relaxed);

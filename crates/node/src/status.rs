@@ -325,9 +325,9 @@ impl NodeStatus {
     fn write_replica(&self, out: &mut Exposition, ready: bool) {
         let replica = self.latest().replica;
         let read = |value: fn(&ReplicaStatus) -> u64| replica.as_ref().map_or(0, value);
-        out.gauge("view", "The view", read(|it| it.view.0));
+        out.gauge("view", "The current view; under `ring`, the term", read(|it| it.view.0));
         out.gauge("height", "The last slot executed", read(|it| it.executed.0));
-        out.gauge("stable", "The newest stable slot", read(|it| it.stable.0));
+        out.gauge("stable", "The newest slot with a certified state", read(|it| it.stable.0));
         let lag = read(|it| it.highest.0.saturating_sub(it.executed.0));
         out.gauge("lag", "Slots certified elsewhere above the height", lag);
         out.gauge("waiting", "Requests that wait to be ordered", read(|it| it.waiting as u64));
@@ -337,7 +337,11 @@ impl NodeStatus {
     fn write_instances(&self, out: &mut Exposition) {
         let instance = self.instance();
         let (calls, failures) = instance.map_or((0, 0), |it| (it.calls.get(), it.failures.get()));
-        out.counter("copy_calls_total", "Requests passed to this replica's instance", calls);
+        out.counter(
+            "copy_calls_total",
+            "Requests passed to the instance, including replays",
+            calls,
+        );
         out.counter("copy_failures_total", "Requests that this instance did not answer", failures);
         let in_step = instance.is_some_and(|it| matches!(it.state(), InstanceState::InStep { .. }));
         out.gauge("copy_in_step", "1 if this instance executed everything", u8::from(in_step));
@@ -352,8 +356,16 @@ impl NodeMetrics {
             ("requests", "Requests handed to the replica", &self.requests),
             ("requests_refused", "Requests that the replica refused", &self.refused),
             ("requests_forwarded", "Requests passed to other groups", &self.forwarded),
-            ("forwards_failed", "Of those, the ones without a response", &self.forwards_failed),
-            ("aggregates_missed", "Unmet requests for aggregates", &self.aggregates_missed),
+            (
+                "forwards_failed",
+                "Forwarded requests that ended in a refusal",
+                &self.forwards_failed,
+            ),
+            (
+                "aggregates_missed",
+                "Requests for an aggregate proof that got an ordinary one",
+                &self.aggregates_missed,
+            ),
             ("reads_proven", "Reads answered without ordering", &self.reads_proven),
             (
                 "reads_ordered",
@@ -365,7 +377,11 @@ impl NodeMetrics {
             ("messages_unwanted", "Messages dropped as unneeded", &self.messages_unwanted),
             ("messages_forged", "Messages with a wrong signature", &self.messages_forged),
             ("messages_malformed", "Frames that could not be decoded", &self.messages_malformed),
-            ("view_changes", "Views entered or left", &self.view_changes),
+            (
+                "view_changes",
+                "Views entered or left; under `ring`, only terms that complaints ended",
+                &self.view_changes,
+            ),
             ("certificates", "Heads certified", &self.certificates),
         ];
         for (name, help, counter) in counters {
@@ -386,16 +402,24 @@ impl BarrierMetrics {
         write_total(out, "wal_syncs", "Groups of records made durable", self.syncs.load(Relaxed));
         write_total(out, "wal_records", "Records made durable", self.records.load(Relaxed));
         let (help, micros) = ("Time spent writing and syncing", self.sync_us.load(Relaxed));
-        out.gauge("wal_sync_microseconds", help, micros);
+        out.gauge(
+            "wal_sync_microseconds",
+            "`quorate_wal_sync_seconds_total` in microseconds",
+            micros,
+        );
         out.counter("wal_sync_seconds_total", help, Duration::from_micros(micros).as_secs_f64());
-        let help = "1 while the disk refuses writes, or does not answer";
+        let help = "1 while the disk refuses writes, or has not answered one for 10 s";
         out.gauge("wal_stuck", help, u8::from(self.disk_problem().is_some()));
     }
 }
 
 fn write_links(out: &mut Exposition, links: &Links) {
     let links: Vec<_> = links.states().collect();
-    out.gauge("links_up", "Peers that can be reached", links.iter().filter(|it| it.up).count());
+    out.gauge(
+        "links_up",
+        "Peers whose links work in both directions",
+        links.iter().filter(|it| it.up).count(),
+    );
     let waiting: usize = links.iter().map(|link| link.waiting_bytes).sum();
     out.gauge("links_waiting_bytes", "Bytes that wait for peers", waiting);
     let dropped = links.iter().map(|link| link.dropped).sum();
@@ -404,6 +428,6 @@ fn write_links(out: &mut Exposition, links: &Links) {
 
 /// Writes a counter, and the gauge under which earlier releases exported it.
 fn write_total(out: &mut Exposition, name: &str, help: &str, value: u64) {
-    out.gauge(name, help, value);
+    out.gauge(name, &format!("An old name of `quorate_{name}_total`"), value);
     out.counter(&format!("{name}_total"), help, value);
 }

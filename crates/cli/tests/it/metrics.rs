@@ -1,4 +1,5 @@
-//! Checks that `/metrics` matches docs/reference/metrics.md.
+//! Checks that `/metrics` matches docs/reference/metrics.md. The page decides where each row goes,
+//! and `QUORATE_UPDATE=1` fills the rows in from the help texts.
 
 use crate::{
     binary::User,
@@ -12,30 +13,44 @@ use std::{
     path::Path,
 };
 
-/// Returns the name and type of each documented metric of a sequencer, or else of a replica.
-pub(crate) fn documented(of_sequencer: bool) -> BTreeMap<String, String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
-    let text = fs::read_to_string(path).unwrap();
-    let mut rows = BTreeMap::new();
-    let sections = text.split("\n## ").filter(|it| it.starts_with("Sequencers\n") == of_sequencer);
-    for line in sections.flat_map(str::lines).filter(|line| line.starts_with("| `quorate_")) {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        if let (name, "counter" | "gauge") = (cells[1].trim_matches('`'), cells[2]) {
-            assert!(rows.insert(name.to_owned(), cells[2].to_owned()).is_none(), "{name} twice");
-        }
-    }
-    rows
+/// Returns the page's row for each metric in a text, by the name of its samples.
+fn rows_of(text: &str) -> BTreeMap<&str, String> {
+    let after =
+        |prefix| text.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '));
+    let rows = after("# HELP ").zip(after("# TYPE ")).map(|((name, help), (_, kind))| {
+        (name, format!("| `{name}` | {kind} | {} |", help.trim_end_matches('.')))
+    });
+    rows.collect()
 }
 
-/// Returns the metric families, with counters under their samples' name, and every sample's name.
-pub(crate) fn exposed(text: &str) -> (BTreeMap<String, String>, Vec<&str>) {
-    let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(|line| {
-        let (name, kind) = line.split_once(' ').unwrap();
-        let total = kind == "counter" && !name.ends_with("_total");
-        (format!("{name}{}", if total { "_total" } else { "" }), kind.to_owned())
-    });
-    let samples = text.lines().filter(|line| !line.starts_with('#'));
-    (types.collect(), samples.map(|line| line.split([' ', '{']).next().unwrap()).collect())
+/// Checks that the page lists exactly these metrics for a sequencer, or else for a replica.
+pub(crate) fn check_documented(text: &str, of_sequencer: bool) {
+    let mut rows = rows_of(text);
+    assert!(rows.len() >= 20, "{text}");
+    for sample in text.lines().filter(|line| !line.starts_with('#')) {
+        assert!(
+            rows.contains_key(sample.split([' ', '{']).next().unwrap()),
+            "{sample} has no help"
+        );
+    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
+    let (written, mut page, mut section) = (fs::read_to_string(&path).unwrap(), String::new(), "");
+    for line in written.lines() {
+        section = line.strip_prefix("## ").unwrap_or(section);
+        if line.starts_with("| `quorate_") && (section == "Sequencers") == of_sequencer {
+            let name = line.split('`').nth(1).unwrap();
+            page += &rows.remove(name).unwrap_or_else(|| panic!("remove this row: {line}"));
+        } else {
+            page += line;
+        }
+        page.push('\n');
+    }
+    assert!(rows.is_empty(), "add these rows: {rows:#?}");
+    if std::env::var_os("QUORATE_UPDATE").is_some() {
+        fs::write(&path, &page).unwrap();
+    } else {
+        assert!(page == written, "metrics.md is out of date; run this test with QUORATE_UPDATE=1");
+    }
 }
 
 /// Fetches the metrics from the operations listener at this URL.
@@ -64,13 +79,7 @@ fn the_documented_metrics_are_those_that_a_replica_exposes() {
     user.run(&["curl", &long]).exits(1);
     let text = &fetch(ready["operations"][0].as_str().unwrap());
 
-    let documented = documented(false);
-    assert!(documented.len() >= 25, "{documented:?}");
-    let (families, samples) = exposed(text);
-    assert_eq!(families, documented, "/metrics differs from its documentation");
-    for sample in samples {
-        assert!(documented.contains_key(sample), "{sample} has no family: {text}");
-    }
+    check_documented(text, false);
     assert!(text.contains("\nquorate_gateway_proven_total 1\n"), "{text}");
     assert!(text.contains("\nquorate_gateway_refusals_total{code="), "{text}");
 }

@@ -270,7 +270,8 @@ pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Expositio
     let help = "The time that the instance took for the requests that a restore would replay";
     metrics.gauge("replay_seconds", help, time.as_secs_f64());
     let slow = instance.map_or(0, |instance| instance.slow_calls.get());
-    metrics.counter("copy_slow_calls_total", "Requests answered only after call_timeout_ms", slow);
+    let help = "Requests that the instance answered only after `call_timeout_ms`; 0 with layer 2";
+    metrics.counter("copy_slow_calls_total", help, slow);
     let none = CheckpointStatus::default();
     instance.map_or(&none, |instance| &instance.checkpoints).write_metrics(metrics);
     let pause = instance.map(|instance| instance.switch.last_pause()).unwrap_or_default();
@@ -278,7 +279,8 @@ pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Expositio
     metrics.gauge("checkpoint_pause_seconds", help, pause.as_secs_f64());
     let findings = instance.and_then(InstanceMetrics::findings);
     let (entry, parts) = findings.map(|it| (it.first.entry.0, it.first.parts)).unwrap_or_default();
-    let help = "The first entry at which the instance's replay differs from the log, or 0";
+    let help = "The first entry at which the instance's replay differs from the log, or 0; the \
+                label `differs` names the parts";
     metrics.labelled_gauge("replay_differs_entry", help, ("differs", &parts.to_string()), entry);
 }
 

@@ -658,7 +658,8 @@ impl Node {
         let is_ready = self.not_ready_reason(&latest, Audience::Operators).is_none();
         let mut metrics = self.status.exposition(&self.links, is_ready);
         metrics.gauge("replicas", "Replicas in the cluster", committee.n());
-        metrics.gauge("quorum", "Replicas needed to order a request", committee.quorum_min());
+        let help = "Replicas needed to order a request; with sites, the smallest global quorum";
+        metrics.gauge("quorum", help, committee.quorum_min());
         metrics.gauge(
             "epoch",
             "How often the members have changed",
@@ -689,7 +690,8 @@ impl Node {
         self.write_outbox_metrics(&mut metrics);
         self.write_problem_metrics(&mut metrics);
         quorate_host::write_metrics(self.status.instance(), &mut metrics);
-        let help = "The program's system files that have changed since its last checkpoint";
+        let help = "The program's system files that had changed since its last checkpoint when it \
+                    last started; 0 with a root, or without `trace`";
         metrics.gauge(
             "system_files_changed",
             help,

@@ -49,12 +49,13 @@ impl Node {
     pub(super) fn write_problem_metrics(&self, metrics: &mut Exposition) {
         let problems = self.problems(self.instance(Audience::Operators).as_ref());
         let samples = problems.iter().map(|problem| (problem.code.as_str(), 1));
-        metrics.gauges("problem", "1 for each problem in the status", "code", samples);
+        metrics.gauges("problem", "1 for each problem in the status, by `code`", "code", samples);
         let error_s = self.status.clock_error_ms().unwrap_or(0) as f64 / 1e3;
-        let help = "How far a wrong clock is ahead of the others, or 0";
+        let help = "How far a wrong clock is ahead of the others; negative if it is behind; else 0";
         metrics.gauge("clock_error_seconds", help, error_s);
         let end = self.tls.as_ref().and_then(|tls| tls.end()?.duration_since(UNIX_EPOCH).ok());
-        let help = "The Unix time at which the gateway's certificate ends, or 0";
+        let help = "The Unix time at which the gateway's certificate ends; 0 without one, or if \
+                    its date is unreadable";
         metrics.gauge("certificate_end_seconds", help, end.unwrap_or_default().as_secs());
     }
 }

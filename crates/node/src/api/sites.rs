@@ -29,7 +29,8 @@ impl Node {
 
     pub(super) fn write_site_metrics(&self, latest: &LatestStatus, metrics: &mut Exposition) {
         let silent = self.sites(latest).iter().filter(|it| it.silent_ms.is_some()).count();
-        metrics.gauge("sites_silent", "Sites in which too few replicas can be reached", silent);
+        let help = "Sites in which no site quorum is reachable, including this one";
+        metrics.gauge("sites_silent", help, silent);
         let lacks_quorum = u8::from(self.status.reachability.lacks_quorum());
         metrics.gauge(
             "quorum_missing",

@@ -94,7 +94,7 @@ pub(super) fn metrics(replicas: Committee, node: &NodeStatus, disk: DiskBytes) -
         ("replicas", "Replicas in the cluster", replicas.n() as u64),
         ("faults_tolerated", "Replicas that may be faulty", replicas.f() as u64),
         ("replicas_linked", "Replicas whose links are up", node.replicas_linked as u64),
-        ("checkpoint_height", "Positions that the newest checkpoint covers", checkpoint),
+        ("checkpoint_height", "Positions that the newest snapshot covers", checkpoint),
         ("records_kept", "Records that are kept in memory", records_kept),
         ("instance_down", "1 while the program's instance is not in step", u64::from(is_down)),
         ("instance_height", "Positions that the program's instance has executed", next),
@@ -106,9 +106,18 @@ pub(super) fn metrics(replicas: Committee, node: &NodeStatus, disk: DiskBytes) -
     }
     metrics.counter("layer2_installs_total", "Snapshots installed from the replicas.", installs);
     let unconfirmed = instance.as_ref().map_or(0, |it| it.unconfirmed);
-    metrics.counter("layer2_unconfirmed_total", "Answers that no quorum confirmed.", unconfirmed);
+    metrics.counter(
+        "layer2_unconfirmed_total",
+        "Its responses as the leader that the replicas' instances did not confirm.",
+        unconfirmed,
+    );
     let version = ("version", env!("CARGO_PKG_VERSION"));
-    metrics.labelled_gauge("layer2_build_info", "The version of the software.", version, 1);
+    metrics.labelled_gauge(
+        "layer2_build_info",
+        "Always 1; the label `version` names the release.",
+        version,
+        1,
+    );
     metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);
     metrics.gauge("disk_free_bytes", "Free bytes on the data folder's disk", disk.free);
     metrics.into_text()

@@ -3,7 +3,7 @@
 use super::{free_ports, members::NAMES};
 use crate::{
     binary::{Run, User},
-    metrics::{documented, exposed},
+    metrics::check_documented,
     programs::{SHOP, run_line},
     running::{Dev, json_at, wait_for},
     situations::join,
@@ -257,5 +257,5 @@ fn a_replica_shows_sequencers_behind_tls_or_says_why_not_and_their_metrics_are_d
     chain.user.run(&["top", "--count", "1", &operations]).fails(2, "status-is-sequencer");
     chain.at("s0", &["deploy", "--run", "true"]).fails(1, "deploy-no-program");
     let metrics = crate::metrics::fetch(&operations);
-    assert_eq!(exposed(&metrics).0, documented(true), "/metrics differs from its documentation");
+    check_documented(&metrics, true);
 }

@@ -40,11 +40,14 @@ impl Node {
                 status.destinations.iter().map(|it| (&*it.name, value(it))),
             );
         };
-        add("outbox_listed", "Calls that the service lists, up to 128", |it| it.listed as u64);
-        add("outbox_oldest_seconds", "The age of the oldest listed call", |it| it.oldest_seconds);
-        add("outbox_failing", "1 while a call or the last attempt has an error", |it| {
-            it.error.is_some().into()
-        });
+        let help = "Calls that the service lists, up to 128, by `destination`";
+        add("outbox_listed", help, |calls| calls.listed as u64);
+        let help = "For how long this replica has known the oldest call, by `destination`; a \
+                    restart or a new epoch resets it";
+        add("outbox_oldest_seconds", help, |calls| calls.oldest_seconds);
+        let help = "1 while a listed call has an error, and from this replica's failed attempt \
+                    until its next success, by `destination`";
+        add("outbox_failing", help, |it| it.error.is_some().into());
         let help = "1 while the response to a poll is invalid";
         metrics.gauge("outbox_poll_failing", help, u8::from(status.error.is_some()));
     }
