@@ -73,7 +73,7 @@ pub(super) async fn check_replicas(
     asked: &Preamble,
     console: &Console,
 ) -> Result<BTreeSet<String>, Failure> {
-    let mut missing = BTreeSet::new();
+    let (mut missing, mut running) = (BTreeSet::new(), 0);
     let (mut notes, mut sequencers) = (BTreeSet::new(), BTreeSet::new());
     for endpoint in replicas {
         let Ok(status) = status::fetch(authorities, endpoint).await else {
@@ -85,6 +85,7 @@ pub(super) async fn check_replicas(
             if instance.code.as_deref() == Some(DEPLOY_MISSING) {
                 missing.extend(instance.version);
             }
+            running = running.max(edition_of(instance.rules.as_ref()));
             notes.extend(check(endpoint, instance.rules, asked)?);
         }
     }
@@ -96,16 +97,27 @@ pub(super) async fn check_replicas(
     if asked.again.is_some() {
         notes.insert("warning: state that the program holds only in memory is lost".to_owned());
     }
-    if let edition @ 2.. = needed_edition(asked) {
-        let too_old = if edition == 2 { "0.5.0" } else { "0.6.0" };
-        notes.insert(format!(
-            "note: all members must run a release after {too_old} before a quorum accepts this"
-        ));
-    }
+    notes.extend(note_on_releases(running, needed_edition(asked)));
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
     }
     Ok(missing)
+}
+
+/// Says which release all members need, unless the running version needs that too.
+fn note_on_releases(running: u8, needed: u8) -> Option<String> {
+    if needed < 2 || needed <= running {
+        return None;
+    }
+    let too_old = if needed == 2 { "0.5.0" } else { "0.6.0" };
+    Some(format!(
+        "note: all members must run a release after {too_old} before a quorum accepts this"
+    ))
+}
+
+fn edition_of(rules: Option<&ProgramRules>) -> u8 {
+    let mut names = rules.iter().flat_map(|rules| &rules.agree);
+    names.find_map(|name| name.strip_prefix("edition-")?.parse().ok()).unwrap_or(0)
 }
 
 /// Checks a sequencer. Returns the notes for its operator.
@@ -160,8 +172,7 @@ fn check(
         return Err(Failure::failed("program-old-edition", message)
             .hint("upgrade all replicas and sequencers first"));
     }
-    let mut names = rules.iter().flat_map(|rules| &rules.agree);
-    let edition = names.find_map(|name| name.strip_prefix("edition-")?.parse().ok()).unwrap_or(0);
+    let edition = edition_of(rules.as_ref());
     let warnings = rules.into_iter().flat_map(|it| it.warnings);
     let notes = warnings.map(|warning| match warning.code.as_str() {
         "program-old-folder-rules" if asked.folder => {
@@ -209,6 +220,13 @@ mod tests {
     fn a_raise_has_the_note_of_each_edition_that_it_passes() {
         assert_eq!(notes_on_raising(0, 2), [AFTER_EDITION_0, FROM_EDITION_2].join("\n"));
         assert_eq!(notes_on_raising(2, 3), FROM_EDITION_3);
+    }
+
+    #[test]
+    fn releases_are_named_only_if_a_member_may_still_run_an_older_one() {
+        assert!(note_on_releases(1, 2).unwrap().contains("after 0.5.0"));
+        assert!(note_on_releases(2, 3).unwrap().contains("after 0.6.0"));
+        assert_eq!([note_on_releases(3, 3), note_on_releases(0, 1)], [None, None]);
     }
 
     #[tokio::test]
