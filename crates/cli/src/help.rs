@@ -53,7 +53,7 @@ const TOPICS: [(Option<&str>, &str); 9] = [
 ];
 
 /// The options that `-h` shows, for the commands whose complete help does not fit a screen.
-const USUAL: [(&str, &str); 11] = [
+const USUAL: [(&str, &str); 12] = [
     ("dev", "image run files env-file dir port checkpoint-entries"),
     ("determinism", "image run files env-file replay record"),
     ("init", "name dir member image run files env-file checkpoint-entries"),
@@ -64,6 +64,7 @@ const USUAL: [(&str, &str); 11] = [
     ("proxy", "policy cacert listen"),
     ("audit", "policy cacert config since"),
     ("bench", "target connections duration method path body content-type verify policy"),
+    ("run", "seed replicas engine plan save-plan trace minimise"),
     ("session", "replica listen keys make-keys door run files database"),
 ];
 
