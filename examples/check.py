@@ -59,6 +59,7 @@ class Shell:
             "quorate fault clear": f"quorate fault clear {fault_url}",
             **{f":{740 + 10 * i}": f":{port // 10 + 10 * i}" for i in range(2)},
             ":900": f":{port // 10 + 30}",
+            ":902": f":{port // 10 + 32}",
             ":8400": f":{port + 310}",
             "target/bank/": f"{folder}/bank/",
             "venv/": f"{folder}/venv/",

@@ -35,14 +35,9 @@ function read(path) {
   return found ? [200, found] : notFound;
 }
 
-function route({ method, url, headers }, body) {
+function route({ method, url }, body) {
   if (method === "GET") return read(url);
   if (method === "POST" && url === "/names") return create(body);
-  // A replica adds Quorate-Index to every client's request, but not to its own.
-  if (method === "POST" && url === "/internal/reset" && !headers["quorate-index"]) {
-    names.clear();
-    return [200, { names: 0 }];
-  }
   return notFound;
 }
 

@@ -1,7 +1,8 @@
-"""python3 orders.py 127.0.0.1:9000
+"""python3 orders.py 127.0.0.1:9000 [127.0.0.1:9020]
 
 A small HTTP order book that uses only the standard library: POST /orders, GET /orders,
-GET /orders/1, GET /total. A replica that does not start it needs the routes under /internal.
+GET /orders/1, GET /total. A replica that does not start it also needs /reset and /state. Only the
+second address serves those, so that no client can reach them.
 """
 
 import json
@@ -9,6 +10,8 @@ import re
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+NOT_FOUND = 404, {"error": "not found"}
 
 orders = []
 lock = threading.Lock()
@@ -36,43 +39,24 @@ def read(path):
     match = re.fullmatch(r"/orders/([1-9][0-9]{0,8})", path)
     if match and int(match[1]) <= len(orders):
         return 200, orders[int(match[1]) - 1]
-    return 404, {"error": "not found"}
+    return NOT_FOUND
 
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
-    def is_internal(self, name):
-        """A replica adds Quorate-Index to every client's request, but not to its own."""
-        return self.path == f"/internal/{name}" and "Quorate-Index" not in self.headers
-
     def do_GET(self):
         with lock:
-            if self.is_internal("state"):
-                self.respond(200, orders)
-            else:
-                self.respond(*read(self.path))
-
-    def do_PUT(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        with lock:
-            if self.is_internal("state"):
-                orders[:] = json.loads(body)
-                self.respond(200, {"orders": len(orders)})
-            else:
-                self.respond(404, {"error": "not found"})
+            self.respond(*read(self.path))
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        body = self.read_body()
         with lock:
-            if self.path == "/orders":
-                self.respond(*create(body))
-            elif self.is_internal("reset"):
-                orders.clear()
-                self.respond(200, {"orders": 0})
-            else:
-                self.respond(404, {"error": "not found"})
+            self.respond(*(create(body) if self.path == "/orders" else NOT_FOUND))
+
+    def read_body(self):
+        return self.rfile.read(int(self.headers.get("Content-Length", 0)))
 
     def respond(self, status, value):
         body = json.dumps(value).encode() + b"\n"
@@ -88,9 +72,37 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
+class ControlHandler(Handler):
+    def do_GET(self):
+        with lock:
+            self.respond(*((200, orders) if self.path == "/state" else NOT_FOUND))
+
+    def do_PUT(self):
+        self.replace_orders("/state", json.loads(self.read_body()))
+
+    def do_POST(self):
+        self.read_body()
+        self.replace_orders("/reset", [])
+
+    def replace_orders(self, path, new_orders):
+        if self.path != path:
+            self.respond(*NOT_FOUND)
+            return
+        with lock:
+            orders[:] = new_orders
+            self.respond(200, {"orders": len(orders)})
+
+
+def listen(address, handler):
+    host, port = address.rsplit(":", 1)
+    return ThreadingHTTPServer((host, int(port)), handler)
+
+
 def main():
-    host, port = sys.argv[1].rsplit(":", 1)
-    server = ThreadingHTTPServer((host, int(port)), Handler)
+    server = listen(sys.argv[1], Handler)
+    if len(sys.argv) > 2:
+        control = listen(sys.argv[2], ControlHandler)
+        threading.Thread(target=control.serve_forever, daemon=True).start()
     print(f"orders at {sys.argv[1]}", flush=True)
     server.serve_forever()
 
