@@ -85,7 +85,7 @@ stage_documentation() {
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="bench/links.py bench/distance.py bench/readers.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
-    examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life
+    examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life .ci/guide
     crates/cli/testdata/stored/write-outbox.py .ci/session/hosts/operate.py
     .ci/session/hosts/tier.py .ci/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
@@ -187,8 +187,9 @@ stage_mounts() {
     executed "$(count_passed "$LOGS/mounts-passed.log")" "tests on private file systems passed"
 }
 
-# Builds the release binary, and the example whose instructions are counted.
+# Builds the README's binary, the release binary, and the example whose instructions are counted.
 stage_release() {
+    cargo build --locked --profile quick
     run_cargo build --locked --release --package quorate-cli --package quorate-sim \
         --bin quorate --example stages
     [ "$SEEDED" -eq 0 ] || { echo "the release binary contains seeded bugs"; return 1; }
@@ -219,15 +220,25 @@ install_from_git() {
     "$1/bin/quorate" version --verbose | grep "^commit: *$commit$"
 }
 
+# Follows the README with an installed binary, in a folder that has only the service.
+check_runs_readme_service() {
+    local dir
+    dir=$(mktemp -d)
+    cp --parents -r README.md docs/tour.sh examples/services/python "$dir"
+    bash "$dir/docs/tour.sh" "$1" 6900 README.md
+    rm -rf "$dir"
+}
+
 # Tries each way to install, in an empty folder: from a repository, from the archive, from the
 # packages, and as the program with its own service that the manual shows.
 stage_install() {
     local dir packages="$TARGET/package" package
     dir=$(mktemp -d)
     install_from_git "$dir"
+    check_runs_readme_service "$dir/bin/quorate"
     cp "$TARGET"/dist/quorate-*.tar.gz* "$dir"
     (cd "$dir" && sha256sum --check --quiet ./*.sha256 && tar -xzf ./*.tar.gz)
-    check_serves "$dir"/quorate-*/quorate PUT /kv/tea
+    check_runs_readme_service "$dir"/quorate-*/quorate
 
     rm -rf "$packages"
     cargo package --locked --allow-dirty --no-verify --workspace --exclude xtask \
@@ -249,7 +260,7 @@ stage_install() {
 # Creates a workspace in which the unpacked packages use each other, not a registry's versions. It
 # has this workspace's lock file and profiles, so that the dependencies are not built again.
 packages_as_workspace() {
-    local package name version page=docs/guide/rust-service.md
+    local package name version page=docs/tasks/rust-service.md
     {
         printf '[workspace]\nresolver = "3"\nmembers = ["quorate*", "shop"]\n\n[patch.crates-io]\n'
         for package in "$1"/quorate*; do
@@ -289,9 +300,20 @@ check_serves() {
     [ "$output" = tea ]
 }
 
+# Before a release, this uses the build that the README's first command makes.
 stage_tour() {
-    bash docs/tour.sh "$BINARY" 10500
+    bash docs/tour.sh "$BUILT/$(sample debug quick)/quorate" 10500
     executed 1 "tour completed"
+}
+
+# Follows the guide as four organisations, on imitated machines.
+stage_guide() {
+    local private=(unshare --mount --net --propagation private)
+    "${private[@]}" mount -t tmpfs tmpfs /srv || skipped "mounting is not permitted"
+    python3 -m pip install --quiet --upgrade --target "$LOGS/flask" \
+        --requirement examples/services/flask/requirements.txt
+    "${private[@]}" python3 -B .ci/guide/check.py "$BINARY" "$LOGS/flask" | tee "$LOGS/guide.log"
+    executed "$(count_after commands < "$LOGS/guide.log")" "commands of the guide ran as printed"
 }
 
 # Installs and tests the Python and JavaScript clients, and runs every command of the clients'

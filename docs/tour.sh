@@ -1,30 +1,30 @@
 #!/usr/bin/env bash
-# tour.sh [BINARY [PORT]] runs the commands of README.md and docs/guide/tour.md against temporary
-# clusters, and checks their output. Each command must be on its page verbatim; only the binary,
-# ports and folders are replaced. The gateways' ports start at PORT (default 7400). PORT + 100,
-# + 200 and + 300 must also be free.
+# tour.sh [BINARY [PORT [README.md]]] runs the commands of README.md and docs/guide/tour.md, or only
+# of the first, against temporary clusters, and checks their output. Each command must be on its page
+# verbatim; only the binary, ports and folders are replaced. The gateways' ports start at PORT
+# (default 7400). PORT + 100 and + 200 must also be free.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-binary=$(realpath "${1:-target/release/quorate}") port=${2:-7400}
-[ -x "$binary" ] || { echo "tour: $binary is missing; run cargo build --release" >&2; exit 2; }
+binary=$(realpath "${1:-target/quick/quorate}") port=${2:-7400} last_page=${3:-}
+[ -x "$binary" ] || { echo "tour: $binary is missing; run cargo build --profile quick" >&2; exit 2; }
 work=$(mktemp -d)
 export XDG_CONFIG_HOME=$work/config PATH="$work/bin:$PATH"
 mkdir -p "$work/bin" && ln -s "$binary" "$work/bin/quorate"
 
-dev='' proxy='' step='' reason=''
+dev='' step='' reason=''
 finish() {
   status=$?
-  for process in $proxy $dev; do
-    kill -TERM "$process" 2>/dev/null || true
-    wait "$process" 2>/dev/null || true
-  done
+  if [ -n "$dev" ]; then
+    kill -TERM "$dev" 2>/dev/null || true
+    wait "$dev" 2>/dev/null || true
+  fi
   [ $status -eq 0 ] || report_failure
   rm -rf "$work"
 }
 # Prints the end of the cluster's logs and of the last command's output, and the reason.
 report_failure() {
   {
-    for file in "$work"/{cluster/r?/replica.log,{dev,proxy}.{out,err},out,err}; do
+    for file in "$work"/{cluster/r?/replica.log,dev.{out,err},out,err}; do
       [ -s "$file" ] || continue
       echo "--- the end of ${file#"$work/"}"
       tail -n 10 "$file"
@@ -44,18 +44,16 @@ require_on_page() {
 # substitute COMMAND: prints the command with this run's binary, ports and folders.
 substitute() {
   local command=$1
-  command=${command/#cargo run --release --locked -- /quorate }
-  command=${command#target/release/}
+  command=${command/#cargo run --profile quick --locked -- /quorate }
+  command=${command#target/quick/}
   command=${command//PID/${primary_pid:-}}
   command=${command//cluster\//$work/cluster/}
   command=${command// x\// $work/x/}
   command=${command// x / $work/x }
   for i in 0 1 2 3; do command=${command//:740$i/:$((port + i))}; done
-  command=${command//:8400/:$((port + 300))}
   case $command in
     "quorate dev "*) command+=" --port $port" ;;
     "quorate fault "*) command+=" --url http://127.0.0.1:$((port + 100))" ;;
-    "quorate proxy "*) command+=" --listen 127.0.0.1:$((port + 300))" ;;
   esac
   echo "$command"
 }
@@ -96,28 +94,30 @@ stop_cluster() {
 verified='^verified: 3 of 4 replicas, entry [0-9]+, [0-9]+\.[0-9] ms \(development keys\)$'
 
 page=README.md
-first=$(grep -m1 '^cargo run --release --locked -- dev ' $page) || fail "$page starts no cluster"
-mapfile -t requests < <(grep '^target/release/quorate ' $page)
-[ ${#requests[@]} -eq 2 ] || fail "$page must post an order, and read it"
+first=$(grep -m1 '^cargo run --profile quick --locked -- dev ' $page) || fail "$page starts no cluster"
+mapfile -t commands < <(grep '^target/quick/quorate ' $page)
+[ ${#commands[@]} -eq 4 ] || fail "$page must post an order, read it, inject a fault, and read again"
 start_cluster "$(substitute "$first")"
-for request in "${requests[@]}"; do
+for request in "${commands[@]:0:2}"; do
   step 0 "$request"
   expect err "$verified"
   expect out '^\{"id": 1, '
   require_on_page "$(cat "$work/out")"
 done
+step 0 "${commands[2]}"
+step 3 "${commands[3]}"
+require_on_page "$(head -n 1 "$work/err")"
 stop_cluster
+[ "$page" != "$last_page" ] || exit 0
 
 page=docs/guide/tour.md
 require_on_page 'quorate dev --dir cluster'
 start_cluster "$(substitute "$step/") --output json"
 step 0 'quorate curl -X PUT -d hello http://127.0.0.1:7400/kv/greeting'
 expect err '^verified: 3 of 4 replicas, entry 1, [0-9]+\.[0-9] ms \(development keys\)$'
-step 0 'quorate curl http://127.0.0.1:7401/kv/greeting'
+step 0 'quorate curl --save x http://127.0.0.1:7401/kv/greeting'
 expect out '^hello$'
 expect err "$verified"
-
-step 0 'quorate curl --save x http://127.0.0.1:7402/kv/greeting'
 step 0 'quorate verify --policy cluster/policy.txt --request x/request.http --response x/response.http'
 expect out '^verified: 3 of 4 replicas, entry [0-9]+ \(development keys\)$'
 step 0 'docs/verify.sh x cluster/policy.txt'
@@ -144,21 +144,6 @@ expect err "$verified"
 
 step 0 'quorate audit --policy cluster/policy.txt http://127.0.0.1:7401'
 expect out '^audited: .* re-executed, all state roots equal'
-step 0 'quorate bench --target http://127.0.0.1:7401,http://127.0.0.1:7402 --connections 20 --duration 5s --verify'
-expect out '^requests +[1-9][0-9]* .*failed 0$'
-
-require_on_page 'quorate proxy --policy cluster/policy.txt http://127.0.0.1:7400 http://127.0.0.1:7401'
-command=$(substitute "$step")
-echo "\$ $command &"
-bash -c "exec $command" >"$work/proxy.out" 2>"$work/proxy.err" &
-proxy=$!
-for _ in $(seq 100); do
-  grep -q '^ready: ' "$work/proxy.out" && break
-  sleep 0.1
-done
-step 0 'curl http://127.0.0.1:8400/kv/greeting'
-expect out '^hello$'
-kill -TERM "$proxy" && wait "$proxy" && proxy= || fail "the proxy did not exit cleanly"
 
 stop_cluster
 echo "tour: done"

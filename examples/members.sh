@@ -4,7 +4,7 @@
 #
 #   examples/members.sh [PORT]        # the first of five gateways' ports (default 7400)
 #
-# QUORATE is the binary. docs/operate/members.md explains the steps. CI also runs this script.
+# QUORATE is the binary. docs/guide/members.md explains the steps. CI also runs this script.
 set -eu
 quorate=${QUORATE:-quorate}
 case $quorate in */*) quorate=$(realpath "$quorate") ;; esac

@@ -1,4 +1,4 @@
-// An outbox and timers for node:http. Copy this file. See docs/guide/outside-calls.md.
+// An outbox and timers for node:http. Copy this file. See docs/tasks/outside-calls.md.
 //
 // Save the outbox as JSON with the rest of your state. A handler that throws runs again later, so
 // it must throw before it changes anything.

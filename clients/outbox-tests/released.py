@@ -1,4 +1,4 @@
-"""An outbox and timers for Flask and SQLite. Copy this file. See docs/guide/outside-calls.md.
+"""An outbox and timers for Flask and SQLite. Copy this file. See docs/tasks/outside-calls.md.
 
 Use `call` and `at` inside your own transaction. Each handler runs in one too, and must not commit.
 Exempt `Outbox.routes` from login and CSRF checks: the replicas guard them.

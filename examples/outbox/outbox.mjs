@@ -1,4 +1,4 @@
-// An outbox and timers for node:http. See docs/guide/outside-calls.md.
+// An outbox and timers for node:http. See docs/tasks/outside-calls.md.
 //
 // Import it as `quorate-client/outbox`, or copy this file. It must be part of the program's
 // version. Save the outbox as JSON with the rest of your state. A handler that throws runs again

@@ -1,4 +1,4 @@
-"""An outbox and timers for Flask and SQLite. See docs/guide/outside-calls.md.
+"""An outbox and timers for Flask and SQLite. See docs/tasks/outside-calls.md.
 
 Import it as `quorate_client.outbox`, or copy this file. It must be part of the program's version.
 Use `call` and `at` inside your own transaction. If the connection commits by itself, `with db` is

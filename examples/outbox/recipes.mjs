@@ -1,4 +1,4 @@
-// A Stripe payment and a signed webhook. See docs/guide/outside-calls.md.
+// A Stripe payment and a signed webhook. See docs/tasks/outside-calls.md.
 
 import { createHmac } from "node:crypto";
 

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The record of campaigns, relative to the repository's root.
-const RECORD: &str = "docs/campaigns.tsv";
+const RECORD: &str = "docs/internals/campaigns.tsv";
 
 /// The crates whose code decides the result of a campaign.
 const CORE_CRATES: [&str; 9] =

@@ -15,13 +15,13 @@ const HELP: &str = "\
 cargo xtask instructions [--write | --built]
 
 Counts the instructions of the hot stages with valgrind. Fails if a count exceeds the record in
-docs/instructions.tsv by more than 5 %. Skips that if the record is from another compiler. Exits
-with 2 if valgrind is missing.
+docs/internals/instructions.tsv by more than 5 %. Skips that if the record is from another compiler.
+Exits with 2 if valgrind is missing.
 
   --write   record the new counts
   --built   use the example `stages` from the last release build, instead of building it";
 
-const RECORD: &str = "docs/instructions.tsv";
+const RECORD: &str = "docs/internals/instructions.tsv";
 
 /// The most that a count may differ from the record.
 const TOLERANCE_PERCENT: f64 = 5.0;

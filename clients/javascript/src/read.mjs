@@ -1,4 +1,4 @@
-// Asks for reads that are not ordered, and verifies their proofs. See docs/guide/reads.md.
+// Asks for reads that are not ordered, and verifies their proofs. See docs/tasks/reads.md.
 
 import { hasLayer2, sentence as loggedSentence } from "./receipt.mjs";
 import { Unsendable } from "./transport.mjs";

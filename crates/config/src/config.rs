@@ -104,8 +104,8 @@ pub struct ConfigFile {
     /// With 1, the service and the proof name a request's signer, and a signature can forbid
     /// unsigned headers. Chains created by 0.3.0 or earlier lack it. Fixed.
     pub request_rules: Option<u32>,
-    /// With 1, replicas follow [stricter rules](formats.md#hardening) against a faulty gateway or
-    /// primary. Chains created by 0.4.0 or earlier lack it. Fixed.
+    /// With 1, replicas follow [stricter rules](../internals/formats.md#hardening) against a
+    /// faulty gateway or primary. Chains created by 0.4.0 or earlier lack it. Fixed.
     pub hardening: Option<u32>,
     /// This replica's `id` in `[[members]]`. Required, except in a sequencer's file.
     pub replica: Option<u16>,
@@ -115,11 +115,11 @@ pub struct ConfigFile {
     /// disks. Otherwise a request can be lost if both lose power.
     pub synced: Option<bool>,
     /// `pbft`, or `dqpbft`, in which every replica proposes. `linear-pbft` and `linear-dqpbft` are
-    /// their variants for [large clusters](../operate/large.md). With [trusted
-    /// counters](../operate/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
+    /// their variants for [large clusters](../modes/large.md). With [trusted
+    /// counters](../modes/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
     /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
     /// beside each replica, 100 ports above `listen.replica`. `steward` divides the replicas into
-    /// [sites](../operate/sites.md). `ring` has an [ordering group](../operate/ring.md). Fixed.
+    /// [sites](../modes/sites.md). `ring` has an [ordering group](../modes/ring.md). Fixed.
     #[serde(default = "default_engine")]
     pub engine: String,
     /// `kv`, `cart`, a Rust service in the binary, `program` (see `copy.run`), or the
@@ -230,6 +230,17 @@ pub struct ConfigFile {
     pub layer2_sequencers: Vec<SequencerTable>,
 }
 
+/// Sets the limits on bodies that a file of a chain with `rules = 2` leaves out.
+fn set_default_body_limits(limits: &mut Limits, has_layer2: bool, is_set: impl Fn(&str) -> bool) {
+    if !is_set("body_bytes_max") {
+        // The limit is shared, so a chain that was created with 8 MiB must keep it.
+        limits.body_bytes_max = if has_layer2 { 8 << 20 } else { BODY_BYTES_MAX };
+    }
+    if !is_set("in_flight_body_bytes_max") {
+        limits.in_flight_body_bytes_max = 16 * limits.body_bytes_max.clamp(4 << 20, 16 << 20);
+    }
+}
+
 impl ConfigFile {
     /// Parses the text, and fills in the limits whose defaults depend on the chain.
     pub(crate) fn parse(text: &str) -> Result<Self, ConfigError> {
@@ -239,16 +250,7 @@ impl ConfigFile {
         let table: toml::Table = toml::from_str(text).map_err(syntax)?;
         let is_set = |name: &str| table.get("limits").and_then(|limits| limits.get(name)).is_some();
         if ChainRules::of_number(file.rules) == Some(ChainRules::V2) {
-            let limits = &mut file.limits;
-            if !is_set("body_bytes_max") {
-                // The limit is shared, so a chain that was created with 8 MiB must keep it.
-                limits.body_bytes_max =
-                    if file.layer2.is_empty() { BODY_BYTES_MAX } else { 8 << 20 };
-            }
-            if !is_set("in_flight_body_bytes_max") {
-                limits.in_flight_body_bytes_max =
-                    16 * limits.body_bytes_max.clamp(4 << 20, 16 << 20);
-            }
+            set_default_body_limits(&mut file.limits, !file.layer2.is_empty(), is_set);
             layer2::raise_body_limits(&mut file);
         }
         Ok(file)

@@ -649,6 +649,10 @@ pub(crate) fn bracketed(host: &str) -> String {
     host.parse::<Ipv6Addr>().map_or_else(|_| host.to_owned(), |address| format!("[{address}]"))
 }
 
+const FIRST_VERSION_NOTE: &str = "\n[copy]\n\
+    # `run`, `agree`, `files`, `root` and `env_file` describe the first version. Do not change\n\
+    # them: `quorate deploy` installs later versions.\nrun = ";
+
 /// Returns the text of a new configuration.
 pub(crate) fn config_text(file: &ConfigFile) -> String {
     config_text_with(file, !file.layer2.is_empty())
@@ -672,7 +676,7 @@ pub(crate) fn config_text_with(file: &ConfigFile, states_body_limit: bool) -> St
     format!(
         "# The configuration of one {role}. Omitted settings have their defaults.\n\
          # docs/reference/configuration.md lists them all.\n\n{}{limits}",
-        text.unwrap_or_default()
+        text.unwrap_or_default().replacen("\n[copy]\nrun = ", FIRST_VERSION_NOTE, 1)
     )
 }
 

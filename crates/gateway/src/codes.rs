@@ -214,7 +214,7 @@ codes! {
          not running or hangs, or the instances diverged and were taken out of service. Start the \
          program at the replicas that the message names, and check `instance` in each one's \
          `quorate status`. A `fenced` instance must be restored: see `reset_url` and its \
-         alternatives in docs/operate/programs.md. The readiness check tries again after 30 s.";
+         alternatives in docs/repair/program.md. The readiness check tries again after 30 s.";
     REQUEST_RUNNING = 409 "request-running" retry 1:
         "A request with this Idempotency-Key is being ordered. Retry in a moment: the same request \
          then gets the first one's response.";

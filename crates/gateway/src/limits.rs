@@ -31,8 +31,8 @@ pub struct Limits {
     /// The maximum number of header lines, up to 100. A request with more gets 431.
     pub header_lines_max: usize,
     /// The maximum size of a request body (413) or response body (502). It must be equal on all
-    /// replicas. If the chain's `rules` are 2, the highest value is 33554432. That is also the
-    /// default, except with layer 2: its default is 8388608, and new chains state 33554432.
+    /// replicas. The default is also the highest value. With layer 2, the default is 8388608, and
+    /// new chains state 33554432. With `rules = 1`, it is 1 MiB.
     pub body_bytes_max: usize,
     /// The timeout from the first byte of a request head to its last (408). It also limits how long
     /// a new connection may stay silent.
@@ -58,8 +58,8 @@ pub struct Limits {
     pub in_flight_per_client_max: usize,
     /// The maximum total size of the request bodies in progress (503), at least `body_bytes_max`.
     /// Unsent responses above 64 KiB may take as much again (504).
-    /// If the chain's `rules` are 2, the default is 16 times `body_bytes_max`, which for this is
-    /// first clamped to between 4 and 16 MiB. So that default is between 64 and 256 MiB.
+    /// The default is 16 times `body_bytes_max`, but between 64 and 256 MiB. With `rules = 1`, it
+    /// is 64 MiB.
     pub in_flight_body_bytes_max: usize,
     /// The maximum number of open streams per HTTP/2 connection.
     pub streams_max: u32,

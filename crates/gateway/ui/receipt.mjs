@@ -1,4 +1,4 @@
-// Verifies the receipt of a layer 2 response, using verify.mjs. docs/guide/layer2.md explains soft
+// Verifies the receipt of a layer 2 response, using verify.mjs. docs/modes/layer2.md explains soft
 // and final receipts.
 //
 //   import { verifyReceipt } from "./receipt.mjs";

@@ -25,18 +25,18 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "config-no-quorum":
         "The number of members is not supported. To survive a fault, a cluster needs at least 4 \
          replicas, or 3 under `ring` or with trusted counters (`hybster`, `dqhybster`). The \
-         maximum is 1024. docs/guide/choose.md explains what those engines trust.";
+         maximum is 1024. docs/modes/README.md explains what those engines trust.";
     "config-groups":
         "The groups are invalid, or do not suit another setting; the message says which. Groups \
          need `pbft`, `dqpbft`, their linear variants or `ring`, no layer 2, and a rule for \
          tenants (`--by`). Their \
          names must give every tenant one owner, as g0 and g1 do, or g0, g10 and g11. \
-         docs/guide/groups.md explains them.";
+         docs/modes/groups.md explains them.";
     "config-sites":
         "The replicas do not form valid sites. The engine `steward` needs at least 3 sites of \
          equal size, with at least 4 replicas each, and has no layer 2. Each organisation names \
          its replica's site with `quorate member new --site NAME`, or as `site` in its member \
-         file. Other engines have no sites. docs/operate/sites.md explains how to choose them.";
+         file. Other engines have no sites. docs/modes/sites.md explains how to choose them.";
     "counter-start":
         "The trusted counter, a small process beside the replica, does not start or does not \
          answer. The message has the system's error. The counter is the same program as the \
@@ -46,7 +46,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "counter-lost":
         "This replica's trusted counter exited. The replica cannot vote without it, so it stopped \
          too. Restart the replica. The new counter has a new key, which counts as soon as all \
-         replicas are connected. See docs/operate/trusted-counters.md.";
+         replicas are connected. See docs/modes/trusted-counters.md.";
     "config-unknown-engine": "This build has no ordering engine of that name.";
     "config-unknown-service":
         "This program has no service of that name. A Rust service is part of its own program: use \
@@ -160,12 +160,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "outbox-call-invalid":
         "The service lists a call that replicas may not send. It stays unsent, and takes one of \
          its destination's 64 positions. Let the service delete it, or add its destination. See \
-         docs/guide/outside-calls.md.";
+         docs/tasks/outside-calls.md.";
     "outbox-call-failed":
         "A call got no final response. Replicas take turns to send it again, with pauses of up to \
          10 minutes. Check the receiver, and `[outbox]` in this replica's configuration.";
     "outbox-service-failed":
-        "The service did not answer a poll or a result as docs/guide/outside-calls.md requires. \
+        "The service did not answer a poll or a result as docs/tasks/outside-calls.md requires. \
          Replicas try again. Exempt the outbox's routes from logins and CSRF checks.";
     "deploy-malformed":
         "The request is not a valid program version, or not a valid acceptance of one. Use \
@@ -528,7 +528,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "disk-lost":
         "The vote log is gone. The replica neither votes nor leads until it has rejoined. It \
          fetches the state from the others by itself, so keep a quorum of them running. If no \
-         quorum has intact disks, only `quorate recover` helps. See docs/operate/recover.md.";
+         quorum has intact disks, only `quorate recover` helps. See docs/repair/disaster.md.";
     "replay-long":
         "After a restart or a crash, a program executes all requests since its last checkpoint or \
          deployment again. If one request crashes all instances, the service is down for that \

@@ -7,7 +7,7 @@
 #   kubectl apply --filename quorate.yaml
 #   kubectl exec --stdin --tty quorate-0 --container setup -- sh
 #
-# In that shell, create the member in /volume/replica, with its certificate, as docs/operate/setup.md
+# In that shell, create the member in /volume/replica, with its certificate, as docs/guide/setup.md
 # says. Its host name must lead to the service `quorate-public`. Then run `touch /volume/configured`.
 #
 # Never scale this up, force-delete its pod, or restore its volume from a snapshot. Each could make

@@ -17,7 +17,7 @@ fn the_repository_has_its_documents() {
         "justfile",
         ".ci/run",
         "docs/internals/decisions.md",
-        "docs/operate/setup.md",
+        "docs/guide/setup.md",
     ];
     let missing = expected.iter().filter(|path| !root().join(path).is_file());
     assert_none(missing.map(|path| (*path).to_owned()).collect(), "documents that are missing");
@@ -144,23 +144,14 @@ fn files_that_documents_name_exist() {
 fn the_index_links_to_every_page() {
     const INDEX: &str = "docs/README.md";
     assert!(links(&read("README.md")).any(|link| link == INDEX));
-    let index = read(INDEX);
-    let named: Vec<String> = links(&index)
-        .filter_map(|link| link.split('#').next())
-        .map(|path| path.strip_prefix("../").map_or_else(|| format!("docs/{path}"), str::to_owned))
-        .collect();
+    let (index, for_maintainers) = (read(INDEX), read("CONTRIBUTING.md"));
+    let from_root =
+        |link: &str| link.strip_prefix("../").map_or(format!("docs/{link}"), str::to_owned);
+    let named = links(&index).map(from_root).chain(links(&for_maintainers).map(str::to_owned));
+    let named = Vec::from_iter(named.filter_map(|link| Some(link.split('#').next()?.to_owned())));
     let pages = files(".md").into_iter().map(|page| page.path);
     let missing = pages.filter(|path| path != INDEX && !named.contains(path));
     assert_none(missing.collect(), "pages that the index does not link to");
-}
-
-#[test]
-fn the_programs_on_the_page_about_services_are_those_that_ci_runs() {
-    let page = read("docs/guide/program.md");
-    for (language, program) in [("python", "flask/orders.py"), ("js", "express/orders.mjs")] {
-        let program = read(&format!("examples/services/{program}"));
-        assert!(page.contains(&format!("```{language}\n{program}```\n")), "{language}");
-    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod deploy;
 mod documents;
 mod engines;
 mod faults;
+mod guide;
 mod modules;
 mod replica;
 mod sources;

@@ -1,4 +1,4 @@
-"""Asks for reads that are not ordered, and verifies their proofs. See docs/guide/reads.md."""
+"""Asks for reads that are not ordered, and verifies their proofs. See docs/tasks/reads.md."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@
     verdict = verify_receipt(policy, request, response)
 
 A final receipt (`Quorate-Final`) is a quorum's proof, and gives a Verdict. A soft receipt is only
-the sequencer's promise, and gives a Promise. docs/guide/layer2.md explains both. Every failure
+the sequencer's promise, and gives a Promise. docs/modes/layer2.md explains both. Every failure
 raises NotVerified.
 """
 

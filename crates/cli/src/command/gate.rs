@@ -21,7 +21,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
     quorate gate --upstream postgres://shop@127.0.0.1:5432/shop\n  \
     quorate gate --listen 10.0.0.5:6432 --upstream postgres://shop@db/shop --replicas 5\n  \
     quorate gate --check-log gate/audit.log.1 gate/audit.log\n\n\
-    Each instance gets its own database URL, which the gate prints. docs/guide/session.md\n\
+    Each instance gets its own database URL, which the gate prints. docs/modes/session.md\n\
     explains what is voted on, and how programs identify their requests.")]
 pub(crate) struct Gate {
     /// The address that instances connect to as their database

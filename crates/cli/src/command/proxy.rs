@@ -42,7 +42,7 @@ const POLICY_HELP: &str =
     tried in the given order. A gateway that is down, slow, busy or Byzantine is skipped, and\n\
     tried again later. At SIGTERM, the proxy finishes the requests in progress.\n\
     In front of sequencers, a response is only a promise if it has `Quorate-Verdict: soft`.\n\
-    docs/guide/verify.md describes how each part of a request is handled.")]
+    docs/reference/http.md describes how each part of a request is handled.")]
 #[command(mut_arg("policy", |it| it.help(POLICY_HELP)))]
 pub(crate) struct Proxy {
     #[command(flatten)]

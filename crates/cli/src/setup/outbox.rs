@@ -9,7 +9,7 @@ use quorate_proof::call::DestinationUrl;
 #[derive(clap::Args)]
 pub(crate) struct OutboxArguments {
     /// Deliver the calls in the service's outbox, and wake it for its timers. See
-    /// docs/guide/outside-calls.md
+    /// docs/tasks/outside-calls.md
     #[arg(long)]
     outbox: bool,
     #[command(flatten)]

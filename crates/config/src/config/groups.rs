@@ -19,7 +19,7 @@ use std::{
 /// Where the service `kv` has its tenants.
 pub(crate) const KV_TENANTS: &str = "path:/kv/{tenant}";
 
-/// Only in a chain with [groups](../guide/groups.md). `[[members]]` then lists this group, and the
+/// Only in a chain with [groups](../modes/groups.md). `[[members]]` then lists this group, and the
 /// file that `policy` names has the policies of all groups.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]

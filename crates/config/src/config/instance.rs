@@ -42,16 +42,16 @@ pub struct InstanceTable {
     /// For an image, it is a JSON list of words.
     pub run: Option<String>,
     /// The runtime profile of the program's first version: `folder` lets [checkpoints change
-    /// nothing](../operate/programs.md#checkpoints), and `contained` stores linked folders with the
-    /// version. The mechanisms of `--agree`, `edition-N` and `own-port-N` give instances [equal
-    /// surroundings](../guide/determinism.md). Fixed; `deploy --agree` sets those of later ones.
+    /// nothing](programs.md#what-a-checkpoint-keeps), and `contained` stores linked folders with
+    /// the version. The mechanisms of `--agree`, `edition-N` and `own-port-N` give instances [equal
+    /// surroundings](../tasks/determinism.md). Fixed; `deploy --agree` sets those of later ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agree: Vec<String>,
     /// What the first version replaces in response bodies: tables with `route`, `text` or `json`,
     /// and `with`, as for `--replace-text` and `--replace-json`. Fixed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replace: Vec<quorate_host::BodyRule>,
-    /// The routes whose reads a second instance answers [without ordering](../guide/reads.md):
+    /// The routes whose reads a second instance answers [without ordering](../tasks/reads.md):
     /// paths, which may end with `*`. They must change nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub read_routes: Vec<String>,

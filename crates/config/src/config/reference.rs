@@ -58,6 +58,8 @@ fn sections() -> Vec<Section> {
                 rules = 1\nbootstrap = false\nlayer2 = []\nsequencers = []\npublic_urls = []\n\
                 cors_origins = [\"*\"]\nsynced = true\n\
                 keys = \"keys\"\ndata = \"data\"\n";
+    let mut limits = Limits::default();
+    super::set_default_body_limits(&mut limits, false, |_| false);
     let none = toml::Table::new;
     let section = |source, name, table, defaults| Section { source, name, table, defaults };
     vec![
@@ -77,7 +79,7 @@ fn sections() -> Vec<Section> {
             toml::Table::try_from(SnapshotsTable::default()).unwrap(),
         ),
         section(LOG, "LogTable", "`[log]`", toml::Table::try_from(LogTable::default()).unwrap()),
-        section(LIMITS, "Limits", "`[limits]`", toml::Table::try_from(Limits::default()).unwrap()),
+        section(LIMITS, "Limits", "`[limits]`", toml::Table::try_from(limits).unwrap()),
         section(
             INSTANCE,
             "InstanceTable",

@@ -92,7 +92,7 @@ impl Cause {
             }
             Self::Session => {
                 "likely cause: a session id or an expiry time in a cookie. Fix: see the section \
-                 on cookies in docs/guide/determinism.md"
+                 on cookies in docs/tasks/determinism.md"
             }
             Self::ReadWrites => {
                 "cause: an earlier request to a read route wrote, or drew from a random \
@@ -115,7 +115,7 @@ impl Cause {
             }
             Self::Unknown => {
                 "unknown cause: something differs between the processes. Fix: check the common \
-                 causes in docs/guide/determinism.md"
+                 causes in docs/tasks/determinism.md"
             }
         }
     }

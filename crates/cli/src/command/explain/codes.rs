@@ -678,7 +678,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "Two instances of the service gave different responses to the same request. In a cluster \
          they would disagree, and clients get a proven 502 unless f + 1 instances agree. The \
          report above the error shows the differences, their likely causes and the fixes. See \
-         docs/guide/determinism.md.";
+         docs/tasks/determinism.md.";
     "doctor-service":
         "`--service` does not describe two instances. Pass a command line with {port}, which is \
          started twice. Or pass a URL with {i} for running instances 0 and 1, with only a host and \
