@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # tour.sh [BINARY [PORT [README.md]]] runs the commands of README.md and docs/guide/tour.md, or only
-# of the first, against temporary clusters, and checks their output. Each command must be on its page
-# verbatim; only the binary, ports and folders are replaced. The gateways' ports start at PORT
+# of the first, against temporary clusters, and checks their output. Each command must be on its
+# page verbatim; only the binary, ports and folders are replaced. The gateways' ports start at PORT
 # (default 7400). PORT + 100 and + 200 must also be free.
 set -euo pipefail
 cd "$(dirname "$0")/.."

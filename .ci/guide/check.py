@@ -7,6 +7,8 @@ the certificate authority are imitated. PACKAGES is a folder into which pip has 
 Run it as root, in a new network namespace and a new mount namespace.
 """
 
+from __future__ import annotations
+
 import re
 import signal
 import sys
@@ -161,7 +163,7 @@ class Guide:
     def rehearse_recovery(self, machines: list[Machine], spares: list[Machine]) -> None:
         page = self.pages["backup"]
         self.create_keys(spares)
-        for machine, spare in zip(machines, spares, strict=True):
+        for machine, spare in zip(machines, spares):
             spare.receive(machines[0].work / "backup", machine.work / "folder.tar")
         for beginning in ["mkdir", "quorate recover", "cp"]:
             run_at_all(spares, page.take(beginning))

@@ -1,5 +1,7 @@
 """Builds the guide's image as `docker save` would write it, with this machine's Python."""
 
+from __future__ import annotations
+
 import hashlib
 import io
 import json
@@ -49,8 +51,9 @@ def build(dockerfile: str, base: bytes, program: str) -> bytes:
         "Cmd": json.loads(lines["CMD"]),
     }
     rootfs = {"type": "layers", "diff_ids": [f"sha256:{digest}" for digest in digests]}
-    config = json.dumps({"architecture": "amd64", "os": "linux", "config": process, "rootfs": rootfs})
+    platform = {"architecture": "amd64", "os": "linux"}
+    config = json.dumps({**platform, "config": process, "rootfs": rootfs})
     config_name = hashlib.sha256(config.encode()).hexdigest() + ".json"
-    files = {f"{digest}/layer.tar": layer for digest, layer in zip(digests, layers, strict=True)}
+    files = {f"{digest}/layer.tar": layer for digest, layer in zip(digests, layers)}
     manifest = json.dumps([{"Config": config_name, "Layers": list(files)}])
     return pack({**files, config_name: config.encode(), "manifest.json": manifest.encode()})

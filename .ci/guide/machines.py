@@ -1,5 +1,7 @@
 """Imitates the operators' machines, each with its own network, /var/lib and /srv."""
 
+from __future__ import annotations
+
 import os
 import re
 import shutil
@@ -33,7 +35,7 @@ class Network:
         shell(f"ip link add {folder.name} up type bridge")
         shell(f"{NEW_CERTIFICATE} -subj /CN=authority -keyout ca.key -out ca.pem", folder)
 
-    def add(self, names: str) -> list["Machine"]:
+    def add(self, names: str) -> list[Machine]:
         self.machines += [Machine(self, name) for name in names]
         return self.machines[-len(names) :]
 
@@ -66,7 +68,8 @@ class Machine:
         assert self.holder.stdout and self.holder.stdout.readline()
         bridge, enter = network.folder.name, f"nsenter --net --target {self.holder.pid}"
         shell(f"""
-            ip link add {bridge}-{name} up master {bridge} type veth peer eth0 netns {self.holder.pid}
+            ip link add {bridge}-{name} up master {bridge} \\
+                type veth peer eth0 netns {self.holder.pid}
             {enter} ip address add {address_of(name)}/24 dev eth0
             {enter} ip link set eth0 up
             {enter} ip link set lo up""")
@@ -124,8 +127,9 @@ class Machine:
     def add_certificate(self, table: str) -> None:
         shell(
             f"""mkdir tls
-            {NEW_CERTIFICATE} -subj /CN={self.name}.example -CA {self.network.folder}/ca.pem \\
-                -CAkey {self.network.folder}/ca.key -keyout tls/privkey.pem -out tls/fullchain.pem \\
+            {NEW_CERTIFICATE} -subj /CN={self.name}.example \\
+                -CA {self.network.folder}/ca.pem -CAkey {self.network.folder}/ca.key \\
+                -keyout tls/privkey.pem -out tls/fullchain.pem \\
                 -addext subjectAltName=DNS:{self.name}.example -addext basicConstraints=CA:FALSE
             chown -R {USER} tls""",
             self.replica,

@@ -1,5 +1,7 @@
 """Reads the commands of a page, and compares their output with the lines below them."""
 
+from __future__ import annotations
+
 import re
 import textwrap
 from dataclasses import dataclass, field
