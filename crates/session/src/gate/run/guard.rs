@@ -3,7 +3,7 @@
 //! Only control statements without parameters run bare. Everything else runs in a read-only
 //! transaction or savepoint, which lasts until the next Sync and is then rolled back. Settings and
 //! cursors have to survive, so their batches are kept, but only if PostgreSQL has assigned no
-//! transaction id. `SECURITY.md` lists what this does not stop.
+//! transaction id. `docs/modes/session.md` lists what this does not stop.
 
 use super::pieces::{Piece, controls_transaction, needs_guard, split};
 use crate::gate::{
