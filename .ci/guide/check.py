@@ -119,7 +119,7 @@ class Guide:
 
     def back_up(self, machines: list[Machine]) -> None:
         page = self.pages["backup"]
-        run_at_all(machines, page.take("tar"))
+        run_at_all(machines, page.take("umask"))
         machines[0].run(page.take("quorate backup"))
         machines[0].run(page.take("quorate audit"))
 
