@@ -7,7 +7,10 @@ use quorate_config::{
     init::{ImageSpec, ProgramSpec},
 };
 use quorate_host::program::Image;
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// Returns the first version, and names its parts. Warns instead if the folder lacks one of them,
 /// because only the second run of `recover` needs them.
@@ -23,9 +26,10 @@ pub(crate) fn first_version(
         [(root_option, &plan.root), ("--files", &plan.files), ("--env-file", &plan.env_file)];
     let parts =
         Vec::from_iter(parts.iter().filter_map(|(name, path)| Some((name, path.as_ref()?))));
-    if let Some((_, path)) = parts.iter().find(|(_, path)| !path.exists()) {
+    if let Some((_, path)) = parts.iter().find(|(_, path)| !is_in_folder(saved, path)) {
         let warning = format!(
-            "{} is missing; put it back, or pass the options of the program's first version",
+            "{} is missing, or lies outside the folder of --config; put it there, or pass the \
+             options of the program's first version",
             path.display()
         );
         console.warning(crate::first_version::CODE, &warning);
@@ -76,11 +80,17 @@ pub(crate) fn secrets(saved: &Config, console: &Console) -> Vec<PathBuf> {
     let mut folders = Vec::from_iter(later.map(|entry| entry.path()).chain([saved.keys()]));
     folders.sort();
     let mut files = Vec::from_iter(folders.iter().map(|folder| folder.join("common.key")));
-    files.retain(|file| file.exists());
+    files.retain(|file| is_in_folder(saved, file));
     for file in &files {
         note_default("--secret", &file.display().to_string(), console);
     }
     files
+}
+
+/// The folder's supplier must not choose among this machine's other files.
+fn is_in_folder(saved: &Config, path: &Path) -> bool {
+    let both = path.canonicalize().ok().zip(saved.folder().canonicalize().ok());
+    both.is_some_and(|(path, folder)| path.starts_with(folder))
 }
 
 fn note_default(what: &str, value: &str, console: &Console) {

@@ -144,7 +144,7 @@ impl Recover {
         old: &Config,
         console: &Console,
     ) -> Result<LateMember, Failure> {
-        if member.program.is_none() && member.service.is_none() {
+        if !self.own.names_program() && !self.own.has_own_instance() {
             member.program = saved_member::first_version(old, console)?;
         }
         if self.secret.is_empty() {
@@ -237,6 +237,11 @@ impl Recover {
             let warning = "--files is in the backup, so its supplier chooses the program; inspect \
                            all of it, also __pycache__ and the targets of links";
             console.warning("version-unhashed", warning);
+        }
+        let parts = states.store.unhashed_parts(&own);
+        if !self.own.names_program() && !parts.is_empty() {
+            let warning = format!("no hash covers all of {parts:?} in {}", old.folder().display());
+            console.warning("version-unhashed", &warning);
         }
         for version in states.needed_versions(state.as_ref()) {
             let parts = states.store.unhashed_parts(&version);

@@ -27,6 +27,10 @@ impl LateMemberArguments {
         self.service.is_some()
     }
 
+    pub(crate) fn names_program(&self) -> bool {
+        self.program.is_given()
+    }
+
     /// Names the files with credentials that the operator has yet to write.
     pub(crate) fn note_credentials(config: &quorate_config::Config, console: &Console) {
         for name in config.destinations().into_iter().flatten().map(|(name, _)| name) {

@@ -35,6 +35,10 @@ fn a_recovery_needs_only_a_backup_and_a_members_folder_without_its_data() {
     }
     let second_run = || home.run(&format!("{RECOVER} --dir ~/a {SIGNED}"));
     assert_eq!(second_run().unwrap_err().code, "join-settings");
+    let link = home.path("cluster/r0/program");
+    std::os::unix::fs::symlink(home.path("program"), &link).unwrap();
+    assert_eq!(second_run().unwrap_err().code, "join-settings", "it lies outside the folder");
+    fs::remove_file(link).unwrap();
     rename("program", "cluster/r0/program");
     second_run().unwrap();
 

@@ -269,8 +269,13 @@ impl Recovery {
 /// copied, because the old file may be another organisation's.
 #[must_use]
 pub fn settings_left_behind(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
+    // `init` has listed the old gateways, which no longer exist.
+    let is_gateway = |alias: &String| {
+        old.members.iter().any(|member| member.gateway.ends_with(&format!("://{alias}")))
+    };
+    let mut own_aliases = old.aliases.iter().filter(|alias| !is_gateway(alias));
     let differences = [
-        ("aliases", old.aliases.iter().any(|alias| !new.aliases.contains(alias))),
+        ("aliases", own_aliases.any(|alias| !new.aliases.contains(alias))),
         ("cors_origins", old.cors_origins != new.cors_origins),
         ("counter_socket", old.counter_socket != new.counter_socket),
         ("counter_user", old.counter_user != new.counter_user),

@@ -93,5 +93,9 @@ fn an_old_members_own_settings_are_named() {
     let new = Cluster::with(&[""; 4], |_| {}).reader.local_file().clone();
     let mut old = new.clone();
     old.cors_origins = vec!["https://shop.example".to_owned()];
+    old.members[0].gateway = "https://lost.example:7400".to_owned();
+    old.aliases.push("lost.example:7400".to_owned());
     assert_eq!(recovery::settings_left_behind(&old, &new), ["cors_origins"]);
+    old.aliases.push("www.shop.example".to_owned());
+    assert_eq!(recovery::settings_left_behind(&old, &new), ["aliases", "cors_origins"]);
 }
