@@ -1,10 +1,10 @@
 //! Sends an operator's requests to the operations listeners of replicas and sequencers.
 
 use crate::{
-    Failure,
+    Console, Failure,
     arguments::parse_url,
     files, groups, http,
-    own_member::LOCAL_GATEWAY,
+    own_member::{self, LOCAL_GATEWAY},
     sites, status,
     trust::{CacertArgument, transport_hint},
 };
@@ -35,10 +35,17 @@ pub(crate) struct TargetArguments {
 }
 
 impl TargetArguments {
-    /// Selects the operator's own member, unless the arguments select something.
-    pub(crate) fn default_to(&mut self, config: Option<PathBuf>) {
-        if self.config.is_empty() && self.url.is_none() {
-            self.config.extend(config);
+    /// Selects the operator's own member, unless the arguments select something. Says so, because
+    /// the command may have been meant for a development cluster.
+    pub(crate) fn default_to_own_member(&mut self, console: &Console) {
+        if self.config.is_empty()
+            && self.url.is_none()
+            && let Some(config) = own_member::config()
+        {
+            if !console.is_json() {
+                console.note(format_args!("using ${} {}", own_member::VARIABLE, config.display()));
+            }
+            self.config.push(config);
         }
     }
 

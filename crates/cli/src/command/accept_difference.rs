@@ -72,7 +72,7 @@ enum Progress {
 impl AcceptDifference {
     /// Records the acceptance, and waits for the replay if it takes effect.
     pub(crate) fn run(mut self, console: &Console) -> Result<Exit, Failure> {
-        self.target.default_to(crate::own_member::config());
+        self.target.default_to_own_member(console);
         block_on(async {
             let target = self.target.replicas().await?;
             let mut recorded = Vec::new();

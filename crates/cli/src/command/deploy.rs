@@ -49,10 +49,10 @@ const SOURCES: [&str; 3] = ["image", "run", "again"];
     quorate deploy --config replica/quorate.toml --files shop-2 \\\n    \
     --run 'flask --app shop run --port {port}'\n  \
     quorate deploy --config replica/quorate.toml --again\n\n\
-    A local cluster (`quorate dev`) switches to the version at once. With several\n\
-    organisations, each runs the command with --config, and with the same command line and\n\
-    files. Once a quorum has done so, all instances switch at the same request. Files that the\n\
-    program wrote to its folder are kept; state that it held only in memory is lost.\n\
+    Without --config or $QUORATE_CONFIG, a local cluster (`quorate dev`) switches to the version\n\
+    at once. With several organisations, each runs the command for its own replica, with the\n\
+    same version. Once a quorum has done so, all instances switch at the same request. Files\n\
+    that the program wrote to its folder are kept; state that it held only in memory is lost.\n\
     To take an acceptance back before that, deploy the running version.\n\n\
     With layer 2, the sequencers' operators run the command too, each with its own --config.\n\
     That only stores the version: the replicas decide when it runs.")]
@@ -137,7 +137,7 @@ impl Deploy {
         {
             self.target.url = Some(std::mem::take(again));
         }
-        self.target.default_to(crate::own_member::config());
+        self.target.default_to_own_member(console);
 
         let variables = crate::setup::read_env_file(self.env_file.as_deref())?;
         block_on(async {
