@@ -119,7 +119,6 @@ pub(crate) struct Bench {
 impl Bench {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let targets = parse_endpoints(&self.target)?;
-        crate::optimisation::note_if_missing(console);
         block_on(self.measure(targets, console))?
     }
 
@@ -130,6 +129,7 @@ impl Bench {
             console.note(format_args!("requests written to {}: {requests}", file.display()));
             return Ok(Exit::Done);
         }
+        crate::optimisation::note_if_missing(console);
         let start = Instant::now() + self.warm_up;
         let schedule =
             Rc::new(Schedule::new(self.rate, Instant::now(), start, start + self.duration));

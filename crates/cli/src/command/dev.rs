@@ -122,7 +122,6 @@ type Processes = (Vec<Replica>, Vec<layer2::LocalSequencer>);
 impl Dev {
     /// Runs the cluster until a signal stops it.
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        crate::optimisation::note_if_missing(console);
         if self.session.session {
             return session::run(&self, console);
         }
@@ -167,6 +166,7 @@ impl Dev {
             let result = cluster.run(|event| match event {
                 ClusterEvent::Ready(replicas) => {
                     unused::unmark(&folder.path);
+                    crate::optimisation::note_if_missing(console);
                     let report = ReadyReport::new(program, folder, &policy, &replicas, &reports);
                     // The receiver lives as long as the cluster runs.
                     let _ = ready_sender.send(report);

@@ -348,6 +348,7 @@ fn print_ready(
         }));
         return;
     }
+    crate::optimisation::note_if_missing(console);
     console.line(format_args!(
         "ready: http://{address}, {} instances of `{}`\n\
          instances  {}\n\
