@@ -104,9 +104,8 @@ impl fmt::Display for Manifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes: u64 = self.files.iter().map(|file| file.bytes).sum();
         write!(f, "{} entries of {} up to slot {}", self.size, self.origin, self.slot)?;
-        match self.snapshot {
-            Some(slot) => write!(f, ", the snapshot of slot {slot}")?,
-            None => write!(f, ", no snapshot")?,
+        if let Some(slot) = self.snapshot {
+            write!(f, ", the snapshot of slot {slot}")?;
         }
         write!(f, ", {bytes} bytes")
     }

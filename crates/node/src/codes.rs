@@ -139,10 +139,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          'http://127.0.0.1:900{i}'`.";
     "deploy-missing":
         "The replicas agreed on a new version of the service's program, but this replica or \
-         sequencer lacks it, so its instance answers nothing. Run `quorate deploy --config \
-         quorate.toml` with the same command line and files as the others, and with any body rules \
-         and own ports that they added. The instance continues \
-         within seconds.";
+         sequencer lacks it, so its instance answers nothing. Repeat the others' `quorate deploy` \
+         at this member, with the same --image, or the same --run and --files. If it prints \
+         another version, add the options of earlier deployments. The instance continues within \
+         seconds.";
     "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \
          version covers each file's name, contents and executable bit. It excludes .git, linked \
@@ -411,8 +411,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          as `copy.restore` says.";
     "copy-unknown":
         "The replica restarted, and its service instance may have executed requests that the \
-         replica has no record of. With `restore = \"replay\"` the instance is reset and replays \
-         all requests. With `restore = \"snapshot\"` it replays those since its last saved state. \
+         replica has no record of. A program that the replica runs is restored by itself, so wait. \
+         With --service URL and `restore = \"replay\"`, the instance is reset and replays all \
+         requests. With `restore = \"snapshot\"` it replays those since its last saved state. \
          Otherwise it is fenced.";
     "copy-differs":
         "A replica's service instance gave a different response than f+1 instances agreed on. That \

@@ -177,8 +177,8 @@ fn unchecked(policies: &PolicyChain, summary: &WalkSummary) -> Vec<String> {
     let count = summary.checked.unchecked_acceptances;
     if count > 0 {
         notes.push(format!(
-            "the signatures of {count} acceptances of versions are not checked, because the policy \
-             lacks the operators' vote keys"
+            "the signatures of {count} acceptances of versions are not checked, which is normal \
+             before the first change of members: only later policies have the operators' vote keys"
         ));
     }
     let count = summary.checked.repeated;

@@ -232,7 +232,9 @@ fn divergent_lines(all: &[DivergentReplica], peers: &[PeerStatus]) -> Vec<(&'sta
     for replica in silent {
         let cause = match peers.iter().any(|peer| peer.id == replica.id && !peer.connected) {
             true => "the link to that replica is down",
-            false => "the line `instance` in the status of that replica says why",
+            false => {
+                "this clears once it answers a request, and else that replica's status says why"
+            }
         };
         lines.push(("SILENT", format!("{}; {cause}", describe(replica))));
     }
@@ -300,7 +302,7 @@ mod tests {
         }];
         let lines = divergent_lines(&[entry(1, "silent"), entry(2, "silent")], &peers);
         assert_eq!(lines[0], ("divergent", "none".to_owned()));
-        assert!(lines[1].0 == "SILENT" && lines[1].1.ends_with("that replica says why"));
+        assert!(lines[1].0 == "SILENT" && lines[1].1.ends_with("that replica's status says why"));
         assert!(lines[2].0 == "SILENT" && lines[2].1.ends_with("that replica is down"));
         assert_eq!(divergent_lines(&[entry(1, "differs")], &peers)[0].0, "DIVERGENT");
     }
