@@ -12,7 +12,8 @@ from typing import Any, Dict
 
 HOST = "127.0.0.1"
 CLUSTER_NAME = "shop.localhost"
-COMMAND_TIMEOUT_SECONDS = 150
+# The last audits restart the program at each of about 70 checkpoints, which takes minutes.
+COMMAND_TIMEOUT_SECONDS = 400
 
 Json = Dict[str, Any]
 
