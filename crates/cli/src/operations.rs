@@ -38,15 +38,19 @@ impl TargetArguments {
     /// Selects the operator's own member, unless the arguments select something. Says so, because
     /// the command may have been meant for a development cluster.
     pub(crate) fn default_to_own_member(&mut self, console: &Console) {
-        if self.config.is_empty()
-            && self.url.is_none()
-            && let Some(config) = own_member::config()
+        if let Some(note) = self.default_to(own_member::config())
+            && !console.is_json()
         {
-            if !console.is_json() {
-                console.note(format_args!("using ${} {}", own_member::VARIABLE, config.display()));
-            }
-            self.config.push(config);
+            console.note(note);
         }
+    }
+
+    /// Returns the note to print, if it selected `own_config`.
+    fn default_to(&mut self, own_config: Option<PathBuf>) -> Option<String> {
+        let config = own_config.filter(|_| self.config.is_empty() && self.url.is_none())?;
+        let note = format!("using ${} {}", own_member::VARIABLE, config.display());
+        self.config.push(config);
+        Some(note)
     }
 
     async fn status(&self) -> Result<Status, Failure> {
@@ -202,4 +206,24 @@ pub(crate) async fn post<T: DeserializeOwned>(
     }
     serde_json::from_slice(&response.body)
         .map_err(|error| Failure::failed("answer-unexpected", format!("{endpoint}: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Args as _, FromArgMatches as _};
+
+    #[test]
+    fn the_own_member_is_selected_and_named_only_without_another_target() {
+        let select = |arguments: &[&str]| {
+            let command = TargetArguments::augment_args(clap::Command::new("deploy"));
+            let matches = command.no_binary_name(true).get_matches_from(arguments);
+            let mut target = TargetArguments::from_arg_matches(&matches).unwrap();
+            (target.default_to(Some("own.toml".into())), target.config)
+        };
+        let note = "using $QUORATE_CONFIG own.toml".to_owned();
+        assert_eq!(select(&[]), (Some(note), vec!["own.toml".into()]));
+        assert_eq!(select(&["--config", "other.toml"]), (None, vec!["other.toml".into()]));
+        assert_eq!(select(&["http://127.0.0.1:7401"]), (None, vec![]));
+    }
 }

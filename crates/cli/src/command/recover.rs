@@ -15,16 +15,16 @@ use quorate_config::{
         late::LateMember,
     },
 };
-use quorate_host::program::{Preamble, states::StateFile};
+use quorate_host::program::{Preamble, states::StateFile, versions::ProgramVersions};
 use quorate_ledger::{FileDisk, Log, Owner};
 use quorate_node::{
     ReplaySettings,
     backup::{self, BackupError, Folders},
 };
 use quorate_proof::PolicyChain;
-use quorate_types::{ReplicaId, StableCertificate};
+use quorate_types::{Digest, ReplicaId, StableCertificate};
 use serde_json::json;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -238,20 +238,10 @@ impl Recover {
                            all of it, also __pycache__ and the targets of links";
             console.warning("version-unhashed", warning);
         }
-        let parts = states.store.unhashed_parts(&own);
-        if !self.own.names_program() && !parts.is_empty() {
-            let warning = format!("no hash covers all of {parts:?} in {}", old.folder().display());
+        let saved = (!self.own.names_program()).then(|| old.folder());
+        let needed = states.needed_versions(state.as_ref());
+        for warning in unhashed_warnings(&states.store, own, saved, needed) {
             console.warning("version-unhashed", &warning);
-        }
-        for version in states.needed_versions(state.as_ref()) {
-            let parts = states.store.unhashed_parts(&version);
-            if version != own && !parts.is_empty() {
-                let folder = states.store.folder(&version);
-                console.warning(
-                    "version-unhashed",
-                    &format!("no hash covers all of {parts:?} in {}", folder.display()),
-                );
-            }
         }
         Ok(())
     }
@@ -316,4 +306,46 @@ fn report(
         console.note(next);
     }
     Exit::Done
+}
+
+/// Names the parts of the `needed` versions that no hash covers. Those of the `first` version come
+/// from the `saved` folder, or else from the operator's own options, which need no warning.
+fn unhashed_warnings(
+    store: &ProgramVersions,
+    first: Digest,
+    saved: Option<&Path>,
+    needed: impl IntoIterator<Item = Digest>,
+) -> Vec<String> {
+    let later = needed.into_iter().filter(|version| *version != first);
+    let folders = (saved.map(|folder| (first, folder.to_owned())).into_iter())
+        .chain(later.map(|version| (version, store.folder(&version))));
+    folders
+        .map(|(version, folder)| (store.unhashed_parts(&version), folder))
+        .filter(|(parts, _)| !parts.is_empty())
+        .map(|(parts, folder)| format!("no hash covers all of {parts:?} in {}", folder.display()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unhashed_parts_are_named_unless_the_operator_supplied_them() {
+        let home = tempfile::tempdir().unwrap();
+        let store = ProgramVersions::beside(&home.path().join("program"));
+        let versions = ["run", "run 2", "run 3"].map(|line| store.add(line, None).unwrap().0);
+        let [first, later, _fully_hashed] = versions;
+        for version in [first, later] {
+            std::fs::write(store.folder(&version).join("ready"), "").unwrap();
+        }
+        let about =
+            |folder: &Path| format!("no hash covers all of [\"ready\"] in {}", folder.display());
+        let (saved, about_later) = (Path::new("saved"), about(&store.folder(&later)));
+        assert_eq!(unhashed_warnings(&store, first, None, versions), [about_later.as_str()]);
+        assert_eq!(
+            unhashed_warnings(&store, first, Some(saved), versions),
+            [about(saved), about_later]
+        );
+    }
 }
