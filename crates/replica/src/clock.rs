@@ -99,7 +99,8 @@ impl ClockWatch {
             && requests(batch).any(|request| request.salt == salt)
         {
             if has_no_allowance(batch) {
-                self.conclude(made, batch.time);
+                // A time after the probes were made shows only that they waited for a batch.
+                self.conclude(made, batch.time.min(made.clock));
             }
         } else {
             let has_paused =
@@ -283,6 +284,16 @@ mod tests {
             member.decide(foreseen, -9_000, 0);
             assert_eq!(member.watch.error_ms().is_some(), is_blamed, "with the key of r{key}");
         }
+    }
+
+    #[test]
+    fn probes_that_wait_long_for_their_batch_do_not_blame_the_clock() {
+        let mut member = Member::new(0);
+        let probes = (0..3).map(|_| member.decide(Vec::new(), 0, 3_000)).last().unwrap();
+        assert_eq!(probes.len(), 2);
+        member.elapsed_ms += 4_000;
+        member.decide(probes, 0, 3_000);
+        assert_eq!(member.watch.error_ms(), None);
     }
 
     #[test]
