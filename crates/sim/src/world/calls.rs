@@ -211,7 +211,7 @@ impl World {
         };
         let end = self.now.plus(taken);
         let is_alone = self.calls.history.check_alone(&delivery.name, self.now, end);
-        if self.plan.faults.is_empty() && self.plan.all_can_report() {
+        if !self.plan.has_faults() && self.plan.all_can_report() {
             self.outcome.count_checked("calls-alone");
             self.report(id, is_alone.map_err(|reason| Check::Calls.broken(reason)));
         }
