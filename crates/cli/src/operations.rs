@@ -47,7 +47,10 @@ impl TargetArguments {
 
     /// Returns the note to print, if it selected `own_config`.
     fn default_to(&mut self, own_config: Option<PathBuf>) -> Option<String> {
-        let config = own_config.filter(|_| self.config.is_empty() && self.url.is_none())?;
+        if !self.config.is_empty() || self.url.is_some() {
+            return None;
+        }
+        let config = own_config?;
         let note = format!("using ${} {}", own_member::VARIABLE, config.display());
         self.config.push(config);
         Some(note)
