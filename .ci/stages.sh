@@ -86,8 +86,8 @@ stage_documentation() {
 TYPED_PYTHON="bench/links.py bench/distance.py bench/readers.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life .ci/guide
-    crates/cli/testdata/stored/write-outbox.py .ci/session/hosts/operate.py
-    .ci/session/hosts/tier.py .ci/session/hosts/shop.py"
+    crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
+    .ci/session/hosts/operate.py .ci/session/hosts/tier.py .ci/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
     examples/outbox"
 

@@ -307,6 +307,27 @@ fn a_traced_program_of_the_sixth_release_replays_with_the_same_values() {
     }
 }
 
+#[test]
+fn a_traced_program_of_the_seventh_release_replays_with_the_same_values() {
+    if machine::require(&Mechanism::DEFAULT) {
+        check_cluster(&unpack("traced-0.7.0"), &[]);
+    }
+}
+
+/// The replicas start from their last checkpoint, and the audit executes the entries before it.
+#[test]
+fn an_image_of_the_seventh_release_replays_with_its_volume_and_its_variables() {
+    if !machine::require(&Mechanism::DEFAULT) {
+        return;
+    }
+    let cluster = unpack("image-0.7.0");
+    check_cluster(&cluster, &[]);
+    let own = "--config cluster/r0/quorate.toml cluster/r0/data";
+    let report = cluster.user.line(&format!("audit --output json --policy {POLICY} {own}"));
+    let report = report.exits(0).json();
+    assert!(report["re_executed"] == true && report["re_executed_from"].is_null(), "{report}");
+}
+
 /// `write-outbox.py` describes the three calls.
 #[test]
 fn an_outbox_of_the_sixth_release_delivers_its_waiting_calls_and_no_other() {
