@@ -215,6 +215,9 @@ pub struct NewVersion {
     /// The shipped files and folders that may go, although the program seems to use them as data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub discard: Vec<String>,
+    /// Whether to vote without first keeping what the running version did at its start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchecked: bool,
     /// Whether the operator accepts the version. Otherwise the replica only stores it.
     pub accept: bool,
     /// A signature by the replica's vote key or the sequencer's seal key, so that other users of
@@ -238,6 +241,23 @@ pub struct StagedVersion {
     /// What a switch to it would remove from the program's folder.
     #[serde(default)]
     pub removes: RemovedFiles,
+    /// What becomes of the running version's start, if that version had executed no request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<UnusedStart>,
+}
+
+/// What becomes of the start of a version that has executed no request, and of its migrations.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum UnusedStart {
+    /// The replica has ordered a request, so the start stays.
+    Kept,
+    /// It is dropped, because the deployment returns to the version that served last.
+    TakenBack,
+    /// It is dropped, because the version does not run.
+    Failed,
+    /// It is dropped, because the operator has passed `--unchecked`.
+    Unchecked,
 }
 
 /// The files of the running version that a new one lacks, and that the program has not changed.

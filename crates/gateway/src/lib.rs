@@ -71,7 +71,7 @@ mod well_known;
 pub use admission::CLIENT_HOST;
 pub use backend::{
     Backend, NewAcceptance, NewVersion, RecordedAcceptance, RemovedFiles, Resource, ResourceBody,
-    StagedVersion, TimedResponse, Timing,
+    StagedVersion, TimedResponse, Timing, UnusedStart,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;

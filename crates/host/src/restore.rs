@@ -182,7 +182,7 @@ impl<D: Disk> Restorer<D> {
 
     /// Tries again to start a program without which layer 2 is running, if that is due.
     pub(super) async fn retry_program(&mut self) {
-        if let Some(program) = self.program.as_mut().filter(|it| it.problem().is_some()) {
+        if let Some(program) = self.program.as_mut().filter(|own| own.outage_cause().is_some()) {
             program.retry().await;
             self.publish();
         }
@@ -309,7 +309,7 @@ impl<D: Disk> Restorer<D> {
     pub(super) fn mark_lost(&mut self, loss: &StateLoss) {
         self.tracker.mark_lost();
         // A layer 2 that runs without its program must not pause after each call that fails.
-        let has_outage = self.program.as_ref().is_some_and(|it| it.problem().is_some());
+        let has_outage = self.program.as_ref().is_some_and(|own| own.outage_cause().is_some());
         self.failed_by_itself = !has_outage
             && matches!(
                 loss,
@@ -324,9 +324,8 @@ impl<D: Disk> Restorer<D> {
         if let StateLoss::Pruned(entry) = loss {
             self.metrics.publish_missing(*entry);
         }
-        let problem = loss.problem();
-        let is_repeated = self.metrics.problem().as_ref() == Some(&problem);
-        self.metrics.publish_problem(problem, !self.can_restore());
+        let is_repeated = self.metrics.problem() == Some(loss.problem());
+        self.metrics.publish_problem(loss, !self.can_restore());
         if self.review.is_stopped() {
             let reason = self.metrics.problem().map(|it| it.reason).unwrap_or_default();
             warn!(reason, code, "the instance of the service is stopped");
@@ -893,11 +892,12 @@ impl<D: Disk> Restorer<D> {
     /// Publishes the instance's state. Returns whether the name of the state changed.
     fn publish(&self) -> bool {
         let next = self.tracker.next();
-        let outage = self.program.as_ref().and_then(OwnProgram::problem);
+        self.metrics.publish_called(self.program.as_ref().is_some_and(OwnProgram::was_called));
+        let outage = self.program.as_ref().and_then(OwnProgram::outage_cause);
         if !self.tracker.is_lost()
-            && let Some(problem) = outage.or(self.room.as_ref().err().map(StateLoss::problem))
+            && let Some(loss) = outage.or(self.room.as_ref().err())
         {
-            self.metrics.publish_problem(problem, false);
+            self.metrics.publish_problem(loss, false);
             return self.metrics.publish_state(InstanceState::Restoring { next });
         }
         self.metrics.publish_state(match (self.tracker.is_lost(), self.can_restore()) {

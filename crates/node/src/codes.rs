@@ -148,6 +148,19 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          version covers each file's name, contents and executable bit. It excludes .git, linked \
          folders and Python's virtual environments, and a deployment never replaces its copies of \
          those. To deploy new ones, change another file too.";
+    "deploy-too-early":
+        "What a version does at its start, such as a migration, is kept only once it has executed \
+         a request. So before a replica votes for the next version, it orders one HEAD request. \
+         The instances have not answered that, although this one is not known to be broken: it may \
+         still be migrating. Repeat the command once `quorate status` shows it in step. If the \
+         program fails at every HEAD, send it any other write first. Going back to the version \
+         that served last never waits. --unchecked votes anyway, and gives that start up.";
+    "deploy-drops-start":
+        "The running version has executed no request, and this deployment orders none: it goes \
+         back, the running version does not start, or you have passed --unchecked. So the next \
+         version finds the files as they were before that start, without its migrations. That is \
+         how a bad migration is undone. Any request that is ordered before a quorum has accepted \
+         the next version keeps the start instead, also one that a replica orders.";
     "deploy-outdated":
         "The cluster decided on another version while this one was being accepted, or the files \
          changed meanwhile. Run `quorate deploy` again.";

@@ -1,5 +1,6 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
+mod proposal;
 mod rollout;
 mod rules;
 mod sequencer;
@@ -8,17 +9,15 @@ mod variables;
 use crate::{
     Console, Exit, Failure,
     files::load_sequencer,
-    operations::{TargetArguments, TargetReplicas, post},
+    operations::{TargetArguments, TargetReplicas},
     runtime::block_on,
     status::{self, acceptances_text},
 };
+use proposal::{is_deployed, propose};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
-use quorate_gateway::{
-    DeploymentStatus, NewVersion, RemovedFiles, SequencerStatus, StagedVersion, Status,
-};
+use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
 use quorate_host::program::{EnvFile, Preamble, parse_digest};
-use quorate_node::sign_version;
 use quorate_types::Digest;
 use rollout::Rollout;
 use serde_json::json;
@@ -81,6 +80,10 @@ pub(crate) struct Deploy {
     /// it. It may be repeated, and is not part of the version
     #[arg(long, value_name = "PATH")]
     discard: Vec<String>,
+    /// Vote at once, even if the running version has executed no request. What it did at its start,
+    /// such as a migration, is then undone. This is not part of the version
+    #[arg(long)]
+    unchecked: bool,
     /// A tar file with the version's interpreter, libraries and system files, as `docker export`
     /// writes it. It includes --edition 2. `none` returns to the machine's files [default: the
     /// running version's]
@@ -321,6 +324,7 @@ impl Deploy {
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
             discard: self.discard.clone(),
+            unchecked: self.unchecked,
             accept: false,
             signature: None,
         };
@@ -345,107 +349,6 @@ async fn sequencers_of(replicas: &[Endpoint]) -> Vec<SequencerStatus> {
         }
     }
     Vec::new()
-}
-
-/// Stages the version at all replicas before any accepts it, so that all have it at the switch.
-async fn propose(
-    target: &TargetReplicas,
-    mut request: NewVersion,
-    console: &Console,
-) -> Result<(StagedVersion, Vec<Endpoint>), Failure> {
-    let (mut reached, mut last, mut is_change) = (Vec::new(), None, false);
-    let (mut withdraws, mut supplied) = (false, Vec::new());
-    for endpoint in &target.operations {
-        match send_version(target, endpoint, &request).await {
-            Ok(staged) => {
-                is_change |= staged.is_new || !staged.is_running || staged.withdraws;
-                withdraws |= staged.withdraws;
-                // The copy may run before the last replica is asked, which must not make another.
-                if let Some(again) = &mut request.again {
-                    again.clone_from(&staged.version);
-                }
-                if staged.is_new && staged.is_running && !staged.withdraws {
-                    supplied.push(endpoint);
-                }
-                last = Some(StagedVersion { withdraws, ..staged });
-                reached.push(endpoint.clone());
-            }
-            // A replica that is down does not block the others.
-            Err(failure) if target.has_several() && failure.code == "connect" => {
-                console.note(format_args!(
-                    "{endpoint} cannot be reached; run the same command again once it is back"
-                ));
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
-    reached.retain(|it| target.voter(it).is_some());
-    target.check_enough(reached.iter(), "deploy-unanswered")?;
-    let staged =
-        last.ok_or_else(|| Failure::failed("deploy-unanswered", "no replica is reachable"))?;
-    if staged.is_running && !staged.is_new && !staged.withdraws {
-        rules::check_none_pending(&reached, &staged.version).await?;
-    }
-    // One organisation cannot know whether the others already form a quorum, and any operator may
-    // correct the readiness settings of a deployed version.
-    let may_repeat = target.keys.is_some()
-        || request.again.is_some()
-        || request.ready_output.is_some()
-        || request.start_wait_ms.is_some();
-    if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
-        let message = format!("the service already runs this version, {}", staged.version);
-        return Err(Failure::failed("deploy-same-version", message).hint(
-            "the command line and the hashed files are unchanged; to deploy another virtual \
-             environment or linked folder, change a file such as requirements.txt too",
-        ));
-    }
-    if staged.removes.count > 0 && !console.is_json() {
-        console.line(removal_text(&staged.removes));
-    }
-    if !request.discard.is_empty() && !console.is_json() {
-        console.note(WRITTEN_FILES_STAY);
-    }
-    request.accept = true;
-    // A replica that lacked the version may be past it by now, and would accept a rollback to it.
-    for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
-        if send_version(target, endpoint, &request).await?.version != staged.version {
-            let message = "the files changed while they were read";
-            return Err(Failure::failed("deploy-outdated", message));
-        }
-    }
-    Ok((staged, reached))
-}
-
-const WRITTEN_FILES_STAY: &str = "warning: --discard leaves the files that the program has \
-    written; SQLite would apply an old NAME-wal to a new database with the same name";
-
-fn removal_text(RemovedFiles { count, bytes, first }: &RemovedFiles) -> String {
-    let names = Vec::from_iter(first.iter().map(|name| name.escape_debug().to_string())).join(", ");
-    let (unit, more) = (
-        if *count == 1 { "file" } else { "files" },
-        if *count > first.len() as u64 { ", .." } else { "" },
-    );
-    format!("removes   {count} {unit} of {bytes} bytes: {names}{more}")
-}
-
-/// Returns whether this version is the newest one that a quorum has decided.
-async fn is_deployed(replicas: &[Endpoint], version: &str) -> Result<bool, Failure> {
-    let Some(replica) = replicas.first() else { return Ok(false) };
-    let status = status::fetch(&Authorities::of_system(), replica).await?;
-    Ok(status.deployment.and_then(|it| it.version).is_some_and(|it| it == version))
-}
-
-async fn send_version(
-    target: &TargetReplicas,
-    endpoint: &Endpoint,
-    request: &NewVersion,
-) -> Result<StagedVersion, Failure> {
-    let mut request = request.clone();
-    if let Some((keys, origin)) = &target.keys {
-        sign_version(&mut request, keys, origin)
-            .map_err(|error| Failure::failed(error.code(), error))?;
-    }
-    post(endpoint, "/deploy", &request).await
 }
 
 /// Waits until the reached replicas run the version. Does not wait for other organisations, or for

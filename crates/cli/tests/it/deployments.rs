@@ -3,6 +3,7 @@
 mod accepting;
 mod images;
 mod late_programs;
+mod migrations;
 mod restarts;
 mod updates;
 

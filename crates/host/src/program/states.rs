@@ -60,8 +60,9 @@ mod start;
 mod switch;
 
 pub use backup::{CopiedVersions, OpenState, StateFile};
-pub use dropped::DroppedFiles;
+pub use dropped::{CarriedFiles, DroppedFiles};
 pub use quorate_replica::checkpoints::PackedState;
+pub use start::LastSwitch;
 pub(crate) use start::StartPoint;
 pub(crate) use switch::NextState;
 

@@ -25,6 +25,7 @@ mod first;
 pub(super) mod image;
 mod inputs;
 pub(super) mod linked;
+mod rollback;
 pub(super) mod root;
 mod rules;
 pub(super) mod system_record;

@@ -114,8 +114,13 @@ impl OwnProgram {
     }
 
     /// Returns why layer 2 runs without the program, if it does.
-    pub(crate) fn problem(&self) -> Option<InstanceProblem> {
-        self.outage.as_ref().map(|outage| outage.cause.problem())
+    pub(crate) fn outage_cause(&self) -> Option<&StateLoss> {
+        self.outage.as_ref().map(|outage| &outage.cause)
+    }
+
+    /// Returns whether the program has got a call since its start.
+    pub(crate) fn was_called(&self) -> bool {
+        self.was_called
     }
 
     /// Restarts the program and the layer from the newest kept state.
@@ -127,6 +132,7 @@ impl OwnProgram {
     ) -> Result<(), StateLoss> {
         self.process.stop().await;
         self.was_called = false;
+        self.metrics.publish_called(false);
         let found = self.schedule.start(history, layer2).await;
         self.metrics.publish_version(self.schedule.version());
         found?;
@@ -296,7 +302,7 @@ impl OwnProgram {
     /// Begins or continues an outage. The next attempt is due after `pause`.
     fn fail(&mut self, cause: StateLoss, plan: Option<ProgramPlan>, pause: Duration) {
         let problem = cause.problem();
-        if self.problem().as_ref() != Some(&problem) {
+        if self.outage_cause().map(StateLoss::problem).as_ref() != Some(&problem) {
             let InstanceProblem { code, reason } = problem;
             if cause.is_waiting_for_secret() {
                 info!(reason, code, "the service's program is not started yet");

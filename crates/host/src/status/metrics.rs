@@ -1,8 +1,10 @@
 //! Publishes the instance's state for status pages and metrics.
 
 use super::{
-    findings::ReplayFindings, first_instance::FirstInstance, progress::ReplayProgress,
-    state_loss::REPLAY_DIFFERS,
+    findings::ReplayFindings,
+    first_instance::FirstInstance,
+    progress::ReplayProgress,
+    state_loss::{REPLAY_DIFFERS, StateLoss},
 };
 use crate::{CheckpointStatus, DiskMargin, SwitchTime};
 use prometheus_client::metrics::counter::Counter;
@@ -89,6 +91,10 @@ pub struct InstanceMetrics {
 struct Published {
     state: InstanceState,
     problem: Option<InstanceProblem>,
+    /// Whether that problem keeps the program from getting as far as a request.
+    prevents_serving: bool,
+    /// Whether the program has got a call since it started.
+    was_called: bool,
     /// How the instance's replay differs from the log.
     findings: Option<ReplayFindings>,
     /// The entry whose request the replay needs and the log lacks.
@@ -122,6 +128,22 @@ impl InstanceMetrics {
             self.findings()
                 .map(|it| InstanceProblem { code: REPLAY_DIFFERS, reason: it.to_string() })
         })
+    }
+
+    /// Returns whether the program will not serve without help, as far as that is known. One that is
+    /// starting or replaying still may.
+    pub fn is_broken(&self) -> bool {
+        let published = locked(&self.published);
+        published.findings.is_some() || published.problem.is_some() && published.prevents_serving
+    }
+
+    /// Returns whether the program has got a call since it started.
+    pub fn was_called(&self) -> bool {
+        locked(&self.published).was_called
+    }
+
+    pub(crate) fn publish_called(&self, was_called: bool) {
+        locked(&self.published).was_called = was_called;
     }
 
     /// Returns how the replay differs from the log, until that is accepted or a replay matches.
@@ -187,10 +209,11 @@ impl InstanceMetrics {
 
     /// Publishes why the instance is out of step. With `is_final`, an earlier reason stays, because
     /// later ones only follow from it.
-    pub(crate) fn publish_problem(&self, problem: InstanceProblem, is_final: bool) {
+    pub(crate) fn publish_problem(&self, loss: &StateLoss, is_final: bool) {
         let mut published = locked(&self.published);
         if !is_final || published.problem.is_none() {
-            published.problem = Some(problem);
+            published.problem = Some(loss.problem());
+            published.prevents_serving = loss.prevents_serving();
         }
     }
 
@@ -287,6 +310,19 @@ pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Expositio
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_instance_that_is_only_restarting_is_not_broken() {
+        let metrics = InstanceMetrics::default();
+        for passing in [StateLoss::ReplicaRestarted, StateLoss::ExecutedAlone] {
+            metrics.publish_problem(&passing, false);
+            assert!(!metrics.is_broken(), "{passing}");
+        }
+        metrics.publish_problem(&StateLoss::MissingVersion(Digest::ZERO), false);
+        assert!(metrics.is_broken());
+        metrics.publish_version(Some(Digest::ZERO));
+        assert!(!metrics.is_broken(), "the next version gets its own chance");
+    }
 
     #[test]
     fn a_long_replay_has_a_warning_until_the_next_start_point() {

@@ -158,6 +158,24 @@ impl StateLoss {
             || self.code() == AgreedError::NoSecretYet.code()
     }
 
+    /// Returns whether the program does not get as far as a request. Other losses end by themselves,
+    /// or follow from the request at hand.
+    pub(crate) fn prevents_serving(&self) -> bool {
+        matches!(
+            self,
+            Self::Program(_)
+                | Self::MissingVersion(_)
+                | Self::ReplayDiffers(_)
+                | Self::DiskFull
+                | Self::NoRoom(_)
+                | Self::NotSaved { .. }
+                | Self::Reset(_)
+                | Self::Load(_)
+                | Self::Pruned(_)
+                | Self::Log(_)
+        )
+    }
+
     /// Returns whether the program waits for the secret, because some replicas have never run.
     pub(crate) fn is_waiting_for_secret(&self) -> bool {
         matches!(self, Self::Program(error) if error.is_waiting_for_secret())

@@ -2,22 +2,29 @@
 //! submits its acceptance for ordering ([`quorate_replica::deploy`]).
 
 mod again;
+mod calls;
 mod dropped;
 mod own_acceptance;
+mod start;
 
 use crate::api::backend::{Node, blocking};
 use own_acceptance::OwnAcceptance;
 use quorate_config::{AnswerRules, START_WAIT_MS_MAX};
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
-use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, RemovedFiles, StagedVersion};
+use quorate_gateway::{
+    AcceptedVersion, DeploymentStatus, NewVersion, RemovedFiles, StagedVersion, UnusedStart,
+};
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
-    program::{EnvFile, Preamble, ProgramError, ProgramPlan, versions::ProgramVersions},
+    program::{
+        EnvFile, Preamble, ProgramError, ProgramPlan, states::KeptStates, versions::ProgramVersions,
+    },
 };
 use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
 use quorate_system::clock::wall_clock;
 use quorate_types::{Acceptance, Digest, PublicKey, Refusal, Signature};
+use start::RunningStart;
 use std::{path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -133,10 +140,18 @@ fn learner_refusal(given: Digest, missing: Option<Digest>) -> Refusal {
     Refusal::new(503, "not-ready", detail)
 }
 
+fn outdated() -> Refusal {
+    Refusal::new(409, "deploy-outdated", "another deployment was decided meanwhile; try again")
+}
+
 fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
     let fields = (&version.run, files, version.accept);
     match (&version.ready_output, version.start_wait_ms) {
+        readiness if version.unchecked => {
+            let later = (&version.again, &version.discard);
+            domain.statement("quorate-new-version/5", &(fields, readiness, later))
+        }
         readiness if !version.discard.is_empty() => {
             let later = (&version.again, &version.discard);
             domain.statement("quorate-new-version/4", &(fields, readiness, later))
@@ -178,39 +193,65 @@ impl Node {
         let missing = self.status.instance().and_then(|instance| {
             instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
         });
-        let (accepts, discard) = (new.accept, new.discard.clone());
-        let current = self.status.instance().and_then(|it| it.version());
+        let current = self.status.instance().and_then(|instance| instance.version());
         let decided = current.into_iter().chain(self.deployments().version).collect();
-        let (version, is_new) = store(ProgramVersions::beside(&plan.home), new, decided).await?;
+        let versions = ProgramVersions::beside(&plan.home);
+        let (version, is_new) = store(versions, new.clone(), decided).await?;
         let deployments = self.deployments();
         let running = deployments.version.or_else(|| self.status.instance()?.version());
         let is_running = running == Some(version) || missing == Some(version);
         let own = OwnAcceptance::find(&self.config.data(), self.config.me(), &deployments);
-        let (withdrawal, next) =
-            (deploy::withdrawal(self.config.me()), deployments.count.saturating_add(1));
+        let withdrawal = deploy::withdrawal(self.config.me());
         // To deploy the running version is to roll back. A replica that is a quorum by itself would
         // decide its withdrawal.
         let withdraws = running == Some(version)
-            && own.is_some_and(|it| !it.is_logged_for(withdrawal))
+            && own.is_some_and(|own| !own.is_logged_for(withdrawal))
             && self.config.committee().quorum_min() > 1;
-        let proposes = !is_running && !own.is_some_and(|it| it.is_logged_for(version));
+        let proposes = !is_running && !own.is_some_and(|own| own.is_logged_for(version));
+        let mut staged = StagedVersion {
+            version: version.to_string(),
+            // Only the root or the variables may have been missing.
+            is_new: is_new || missing == Some(version),
+            is_running,
+            withdraws,
+            removes: RemovedFiles::default(),
+            start: None,
+        };
         // A learner has no vote. A recorded acceptance would have to be withdrawn later.
         if proposes && self.config.joining().is_some() {
             return Err(learner_refusal(version, missing));
         }
         // A member must always be able to add a decided version.
-        let removes = if proposes {
-            self.check_dropped(plan, version, &discard).await?
-        } else {
-            RemovedFiles::default()
-        };
-        if accepts && (withdraws || proposes) {
-            let serial = own.map_or(0, |it| it.serial.saturating_add(1)).max(wall_clock().0);
-            self.order_version(if withdraws { withdrawal } else { version }, next, serial).await?;
+        if proposes {
+            let checked = self.check_switch(plan, version, &new, &deployments).await;
+            if self.deployments().version == Some(version) {
+                // The other operators were faster.
+                return Ok(StagedVersion { is_running: true, ..staged });
+            }
+            (staged.start, staged.removes) = checked?;
         }
-        // Only the root or the variables may have been missing.
-        let is_new = is_new || missing == Some(version);
-        Ok(StagedVersion { version: version.to_string(), is_new, is_running, withdraws, removes })
+        if new.accept && (withdraws || proposes) {
+            let serial = own.map_or(0, |own| own.serial.saturating_add(1)).max(wall_clock().0);
+            let accepted = if withdraws { withdrawal } else { version };
+            self.order_version(accepted, deployments.count.saturating_add(1), serial).await?;
+        }
+        Ok(staged)
+    }
+
+    /// Makes sure that a switch to a stored version keeps the program's data.
+    async fn check_switch(
+        &self,
+        plan: &ProgramPlan,
+        version: Digest,
+        new: &NewVersion,
+        deployments: &Deployments,
+    ) -> Result<(Option<UnusedStart>, RemovedFiles), Refusal> {
+        let Some(instance) = self.status.instance() else { return Ok(Default::default()) };
+        let running =
+            RunningStart::new(self, instance, KeptStates::beside(&plan.home), deployments);
+        let start = running.keep(version, new).await?;
+        let carried = running.carried_files(start);
+        Ok((start, self.check_dropped(plan, version, carried, &new.discard).await?))
     }
 
     /// Submits this replica's acceptance of a version, and waits until it is ordered.
@@ -244,10 +285,7 @@ impl Node {
             }
             // The acceptance came too late to count, but the others decided on the same version.
             _ if self.version_from(deployment).await == Some(version) => Ok(()),
-            _ => {
-                let detail = "another deployment was decided meanwhile; try again";
-                Err(Refusal::new(409, "deploy-outdated", detail))
-            }
+            _ => Err(outdated()),
         }
     }
 
@@ -312,6 +350,7 @@ mod tests {
         assert!(!is_signed(&NewVersion { run: "b".to_owned(), ..new.clone() }));
         assert!(!is_signed(&NewVersion { start_wait_ms: Some(1), ..new.clone() }));
         assert!(!is_signed(&NewVersion { discard: vec!["a".to_owned()], ..new.clone() }));
+        assert!(!is_signed(&NewVersion { unchecked: true, ..new.clone() }));
         let again = NewVersion { again: Some(String::new()), ..new.clone() };
         assert!(!is_signed(&again) && check_form(&again, false).is_err());
         for malformed in ["", "a", "a\u{e9}a", &"z".repeat(128)] {
@@ -332,6 +371,7 @@ mod tests {
             env_file: None,
             again: None,
             discard: Vec::new(),
+            unchecked: false,
             accept: false,
             signature: None,
         };

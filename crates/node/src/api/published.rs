@@ -113,6 +113,19 @@ impl PublishedLog {
         self.reader.item(index).map_err(unreadable).ok()?
     }
 
+    /// Iterates over the entries from `first` on, up to one that cannot be read.
+    pub(crate) fn items(
+        &self,
+        first: Index,
+    ) -> impl Iterator<Item = Result<(Index, LogItem), Refusal>> {
+        let (items, failure) = match self.reader.items(first) {
+            Ok(items) => (Some(items), None),
+            Err(error) => (None, Some(Err(error))),
+        };
+        let numbered = (first.0..).zip(items.into_iter().flatten().chain(failure));
+        numbered.map(|(index, item)| Ok((Index(index), item.map_err(unreadable)?)))
+    }
+
     /// Returns the index of the first entry whose exchange is kept.
     pub(crate) fn pruned(&self) -> u64 {
         self.reader.pruned_below()

@@ -191,6 +191,7 @@ impl SequencerOperations for Front {
             is_running,
             withdraws: false,
             removes: Default::default(),
+            start: None,
         })
     }
 }

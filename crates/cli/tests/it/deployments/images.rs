@@ -44,7 +44,9 @@ fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() 
     let url = gateway(&fixture.ready, 0);
     let run = |line: &str| fixture.user.run(&Vec::from_iter(line.split(' ')));
     run(&format!("deploy --image 1.tar {url}")).fails(1, "program-options");
-    run(&format!("deploy --image 1.tar --volume /data --env-file shop.env {url}")).exits(0);
+    // The first version must execute nothing, because the outsider below lacks its interpreter.
+    run(&format!("deploy --image 1.tar --volume /data --env-file shop.env --unchecked {url}"))
+        .exits(0);
     assert_eq!(fixture.count(0).exits(0).stdout, "101 in 17");
     run(&format!("deploy --run counter {url}")).fails(1, "program-options");
     run(&format!("deploy --image 2.tar {url}")).exits(0);

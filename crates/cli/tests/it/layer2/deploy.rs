@@ -73,6 +73,25 @@ fn a_version_that_does_not_start_is_rolled_back_under_load_and_changes_no_receip
 }
 
 #[test]
+fn a_migration_without_a_request_is_kept_by_going_on_and_undone_by_going_back() {
+    let Some((members, line)) = Members::with_counter("1000", "") else { return };
+    let deploy_everywhere = |line: &str| {
+        for member in SEQUENCERS.iter().chain(&REPLICAS) {
+            deploy(&members, *member, line).exits(0);
+        }
+        members.pair();
+    };
+    members.pair();
+    deploy_everywhere(&format!("echo 70 >count; {line}"));
+    members.user.write("app/form", "{} third");
+    deploy_everywhere(&line);
+    assert_eq!(members.send(count()).body, &b"71 third"[..]);
+    deploy_everywhere(&format!("echo 500 >count; {line}"));
+    deploy_everywhere(&line);
+    assert_eq!(members.send(count()).body, &b"72 third"[..]);
+}
+
+#[test]
 fn a_leader_whose_program_stays_down_yields_to_the_standby() {
     let Some((mut members, _)) = Members::with_counter("1000", "") else { return };
     members.under_load(&count(), |members| {

@@ -45,6 +45,17 @@ impl DroppedFiles {
     }
 }
 
+/// Which files the next version will find, as far as this replica has them.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CarriedFiles {
+    /// Those of the program, which is in step.
+    Live,
+    /// The last ones that served, because the program is being restored.
+    LastServed,
+    /// Those of the newest kept state, because the running version's start is dropped.
+    Kept,
+}
+
 /// A program's working folder, and the version that it started from.
 struct WorkingFolder {
     work: PathBuf,
@@ -137,7 +148,7 @@ impl KeptStates {
         &self,
         new: &Digest,
         (home, running): (&Path, &Digest),
-        is_in_step: bool,
+        carried: CarriedFiles,
     ) -> Result<DroppedFiles, FilesError> {
         let files_of = |version: &Digest| self.folder(version).join("files");
         let of_program = |home: &Path| WorkingFolder {
@@ -145,14 +156,18 @@ impl KeptStates {
             shipped: files_of(running),
             index: None,
         };
-        let folder = if is_in_step {
+        let folder = if carried == CarriedFiles::Live {
             of_program(home)
-        } else if let Some(served) = ServedFiles::of(home).previous() {
+        } else if carried == CarriedFiles::LastServed
+            && let Some(served) = ServedFiles::of(home).previous()
+        {
             of_program(&served)
         } else if let Some((manifest, kept)) = self.newest() {
             let index = FolderIndex::read(&kept).map_err(FilesError::at(&kept))?;
             let shipped = files_of(manifest.shipped.as_ref().unwrap_or(running));
             WorkingFolder { work: files::work(&kept), shipped, index }
+        } else if carried == CarriedFiles::Kept {
+            return Ok(DroppedFiles::default());
         } else {
             of_program(home)
         };
@@ -200,7 +215,8 @@ mod tests {
             .and(fs::remove_file(source.join("shop.db")))
             .unwrap();
         fixture.write(&[("app.py", "2"), ("rates.db", "2")]);
-        versions.dropped_by(&fixture.add("run"), (&plan.home, &start.version), is_in_step).unwrap()
+        let carried = if is_in_step { CarriedFiles::Live } else { CarriedFiles::LastServed };
+        versions.dropped_by(&fixture.add("run"), (&plan.home, &start.version), carried).unwrap()
     }
 
     #[test]

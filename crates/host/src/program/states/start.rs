@@ -48,6 +48,17 @@ impl StartPoint {
     }
 }
 
+/// The versions on both sides of the newest kept state.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct LastSwitch {
+    /// Everything before this entry was executed.
+    pub next: Index,
+    /// The version that executes the following requests.
+    pub running: Digest,
+    /// The last version that executed a request. If none has, this is the first version.
+    pub served: Digest,
+}
+
 /// The instance's files before an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct KeptState {
@@ -79,6 +90,15 @@ impl KeptStates {
         let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
         let kept = Some(KeptState { inode: inode_of(&folder), folder, shipped, position });
         Ok(StartPoint { next, version, time: Some(time), kept })
+    }
+
+    /// Describes the newest kept state, or else genesis. Returns `None` before the first start.
+    pub fn last_switch(&self) -> Option<LastSwitch> {
+        let Some((Manifest { next, version, shipped, .. }, _folder)) = self.newest() else {
+            let first = self.stored_first()?;
+            return Some(LastSwitch { next: FIRST_INDEX, running: first, served: first });
+        };
+        Some(LastSwitch { next, running: version, served: shipped.or(self.stored_first())? })
     }
 
     /// Like [`Self::start_point`], but reuses a kept state that is still the newest. So waiting for

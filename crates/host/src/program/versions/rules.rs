@@ -96,7 +96,7 @@ fn next_image(asked: &Preamble, last: &Preamble) -> Result<Option<ImageRules>, F
 }
 
 /// Returns the command line with the rules under which these files are a missing version.
-fn find_missing(
+pub(super) fn find_missing(
     missing: &[&Digest],
     (asked, stored): (&Preamble, &[Preamble]),
     line: &str,

@@ -2,9 +2,9 @@
 
 use crate::api::backend::{Node, blocking};
 use quorate_gateway::RemovedFiles;
-use quorate_host::{
-    InstanceState,
-    program::{ProgramPlan, quote_for_shell, states::KeptStates},
+use quorate_host::program::{
+    ProgramPlan, quote_for_shell,
+    states::{CarriedFiles, KeptStates},
 };
 use quorate_types::{Digest, Refusal};
 use std::path::Path;
@@ -18,18 +18,15 @@ impl Node {
         &self,
         plan: &ProgramPlan,
         version: Digest,
+        carried: CarriedFiles,
         discard: &[String],
     ) -> Result<RemovedFiles, Refusal> {
-        let Some((running, state)) = self
-            .status
-            .instance()
-            .and_then(|instance| Some((instance.version()?, instance.state())))
-        else {
+        let Some(running) = self.status.instance().and_then(|instance| instance.version()) else {
             return Ok(RemovedFiles::default());
         };
-        let (home, is_in_step) = (plan.home.clone(), matches!(state, InstanceState::InStep { .. }));
+        let home = plan.home.clone();
         let dropped = blocking(move || {
-            KeptStates::beside(&home).dropped_by(&version, (&home, &running), is_in_step)
+            KeptStates::beside(&home).dropped_by(&version, (&home, &running), carried)
         });
         let dropped =
             dropped.await?.map_err(|error| Refusal::new(500, error.code(), error.to_string()))?;

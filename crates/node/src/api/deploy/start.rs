@@ -1,0 +1,251 @@
+//! Keeps what the running version did at its start, before the replica votes for another.
+//!
+//! A switch drops the files of a version that has executed no request, and with them its migrations
+//! (rule `start-needs-a-request`). So the replica first orders a probe, which the program executes
+//! like any request. A deployment that goes back orders none, or it would keep a bad migration.
+
+use super::{
+    POLL_INTERVAL,
+    calls::{Calls, Versions, find_calls},
+};
+use crate::api::backend::{Node, blocking};
+use quorate_gateway::{Audience, NewVersion, UnusedStart};
+use quorate_host::{
+    InstanceMetrics, InstanceState,
+    program::states::{CarriedFiles, KeptStates, LastSwitch},
+};
+use quorate_replica::{Deployments, reads::probe, was_called};
+use quorate_types::{Digest, Exchange, Index, Refusal, Salt};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long the replica may take to catch up, and its instance to reach a request.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long layer 2 may take to execute a probe, also while no sequencer leads.
+const FORCED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The running version's start, at the time of a vote.
+pub(super) struct RunningStart<'a> {
+    node: &'a Node,
+    instance: &'a InstanceMetrics,
+    states: KeptStates,
+    deployments: &'a Deployments,
+}
+
+impl<'a> RunningStart<'a> {
+    pub(super) fn new(
+        node: &'a Node,
+        instance: &'a InstanceMetrics,
+        states: KeptStates,
+        deployments: &'a Deployments,
+    ) -> Self {
+        Self { node, instance, states, deployments }
+    }
+
+    /// Orders a probe if the stored `version` needs that. Returns `None` if a request has kept the
+    /// start already.
+    pub(super) async fn keep(
+        &self,
+        version: Digest,
+        request: &NewVersion,
+    ) -> Result<Option<UnusedStart>, Refusal> {
+        // A copy of the running version repeats its start, as after a checkpoint.
+        if request.again.is_some() {
+            return Ok(None);
+        }
+        if !request.unchecked && self.calls().await? == Calls::None {
+            // The rest of the log may hold a call, or a version that the probe must not reach.
+            self.wait_until_ready().await?;
+        }
+        let calls = self.calls().await?;
+        if let Calls::First(entry) = calls {
+            self.wait_until_passed(entry).await;
+            return Ok(None);
+        }
+        if request.unchecked {
+            return Ok(Some(UnusedStart::Unchecked));
+        }
+        if self.goes_back(version).await? {
+            return Ok(Some(UnusedStart::TakenBack));
+        }
+        // With layer 2, a probe would hold up the deployment until the replicas give it up.
+        if self.instance.is_broken() && (calls == Calls::SilentProbe || self.has_layer2()) {
+            return Ok(Some(UnusedStart::Failed));
+        }
+        if self.node.deployments().count != self.deployments.count {
+            return Err(super::outdated());
+        }
+        let is_executed =
+            if self.has_layer2() { self.force_probe().await? } else { self.order_probe().await? };
+        judge_probe(is_executed, self.instance.is_broken()).map(Some)
+    }
+
+    /// Returns which files the next version finds, if this becomes of the start.
+    pub(super) fn carried_files(&self, start: Option<UnusedStart>) -> CarriedFiles {
+        let is_dropped = start.is_some_and(|start| start != UnusedStart::Kept);
+        if is_dropped && self.states.last_switch().is_some_and(|last| self.is_newest(&last)) {
+            CarriedFiles::Kept
+        } else if matches!(self.instance.state(), InstanceState::InStep { .. }) {
+            CarriedFiles::Live
+        } else {
+            CarriedFiles::LastServed
+        }
+    }
+
+    fn has_layer2(&self) -> bool {
+        !self.node.config.layer2().is_empty()
+    }
+
+    /// Returns the entry that decided the running version, unless that is the first one.
+    fn decided(&self) -> Option<Index> {
+        self.deployments.version.and(Some(self.deployments.decided))
+    }
+
+    /// Whether the instance has switched to the version that was decided last.
+    fn is_newest(&self, last: &LastSwitch) -> bool {
+        let is_later = self.decided().is_none_or(|decided| last.next > decided);
+        is_later && self.deployments.version.is_none_or(|version| version == last.running)
+    }
+
+    async fn calls(&self) -> Result<Calls, Refusal> {
+        if self.has_layer2() {
+            // Most entries are the layer's own, so only an instance knows of the program's calls.
+            return Ok(if self.has_served() { Calls::First(Index(0)) } else { Calls::None });
+        }
+        let chain = self.node.config.rules();
+        let decided = self.decided();
+        let calls = self.node.read_log(move |log| {
+            let first = decided.unwrap_or_default().max(Index(log.pruned()));
+            find_calls(chain, decided, log.items(first))
+        });
+        calls.await?
+    }
+
+    /// Whether the instance runs the newest version, and that has answered since it started.
+    fn has_served(&self) -> bool {
+        self.deployments.version.is_none_or(|version| self.instance.version() == Some(version))
+            && self.instance.was_called()
+            && matches!(self.instance.state(), InstanceState::InStep { .. })
+    }
+
+    async fn goes_back(&self, version: Digest) -> Result<bool, Refusal> {
+        let Some(running) = self.deployments.version else { return Ok(false) };
+        let Some(served) = self.last_served().await? else {
+            return Err(too_early("this replica cannot tell yet which version served last"));
+        };
+        let states = self.states.clone();
+        let goes_back = blocking(move || states.goes_back(&version, &served, &running)).await?;
+        goes_back.map_err(|error| Refusal::new(500, error.code(), error.to_string()))
+    }
+
+    /// Returns the last version that has executed a request.
+    async fn last_served(&self) -> Result<Option<Digest>, Refusal> {
+        let Some(last) = self.states.last_switch() else { return Ok(None) };
+        if self.is_newest(&last) {
+            return Ok(Some(last.served));
+        }
+        if self.has_layer2() {
+            return Ok(Some(if self.instance.was_called() { last.running } else { last.served }));
+        }
+        let chain = self.node.config.rules();
+        let versions = self.node.read_log(move |log| {
+            let pruned = Index(log.pruned());
+            if pruned > last.next {
+                return Versions::default().after(chain, log.items(pruned));
+            }
+            Versions { running: Some(last.running), served: Some(last.served) }
+                .after(chain, log.items(last.next))
+        });
+        Ok(versions.await??.served)
+    }
+
+    /// Returns whether the instances have executed the probe.
+    async fn order_probe(&self) -> Result<bool, Refusal> {
+        let Some(ordered) = self.node.submit_own(probe).await? else { return Ok(false) };
+        let request = probe(Salt([0; 16])).into();
+        let exchange = Exchange { request, response: ordered.proven.response };
+        if !was_called(self.node.config.rules(), &exchange) {
+            return Ok(false);
+        }
+        self.wait_until_passed(ordered.proven.facts.index).await;
+        Ok(true)
+    }
+
+    /// Like [`Self::order_probe`], through the queue of requests that sequencers must order.
+    async fn force_probe(&self) -> Result<bool, Refusal> {
+        if self.node.submit_own(probe).await?.is_some() {
+            wait_until(FORCED_TIMEOUT, || self.has_served() || self.instance.is_broken()).await;
+        }
+        Ok(self.has_served())
+    }
+
+    /// Lets a healthy instance execute an entry, so that its files show the running version's start.
+    async fn wait_until_passed(&self, entry: Index) {
+        let has_passed = || match self.instance.state() {
+            InstanceState::InStep { next } | InstanceState::Restoring { next } if next > entry => {
+                true
+            }
+            _ => self.instance.is_broken() || self.states.kept_entry() > Some(entry),
+        };
+        wait_until(CATCH_UP_TIMEOUT, has_passed).await;
+    }
+
+    async fn wait_until_ready(&self) -> Result<(), Refusal> {
+        let status = &self.node.status;
+        let is_ready = || status.latest().readiness.is_ready();
+        wait_until(CATCH_UP_TIMEOUT, || is_ready() || status.reachability.outage().is_some()).await;
+        match self.node.not_ready_reason(&status.latest(), Audience::Operators) {
+            Some(refusal) if !is_ready() => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
+    let done = async {
+        while !is_done() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    // Each caller looks at the state again.
+    let _ = timeout(limit, done).await;
+}
+
+/// Decides by the probe's outcome, and by the state of this replica's instance.
+fn judge_probe(is_executed: bool, is_broken: bool) -> Result<UnusedStart, Refusal> {
+    if is_executed {
+        Ok(UnusedStart::Kept)
+    } else if is_broken {
+        Ok(UnusedStart::Failed)
+    } else {
+        Err(too_early(
+            "the running version has answered no request yet, not even a HEAD of this replica, so \
+             its migrations may still run, and this deployment would undo them",
+        ))
+    }
+}
+
+fn too_early(reason: &str) -> Refusal {
+    let detail = format!(
+        "{reason}; repeat the command once the service answers, or pass --unchecked to give up \
+         what the running version did at its start"
+    );
+    Refusal::new(409, "deploy-too-early", detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_version_is_replaced_only_if_it_is_known_to_be_broken() {
+        for is_broken in [false, true] {
+            assert_eq!(judge_probe(true, is_broken), Ok(UnusedStart::Kept));
+        }
+        assert_eq!(judge_probe(false, true), Ok(UnusedStart::Failed));
+        let refusal = judge_probe(false, false).unwrap_err();
+        assert_eq!(refusal.code, "deploy-too-early");
+        assert!(refusal.detail.contains("--unchecked"), "{refusal:?}");
+    }
+}
