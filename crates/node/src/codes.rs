@@ -360,12 +360,24 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          to --agree. If the program starts that server itself, name its port with --own-port. The \
          warning stays until another version is deployed.";
     "deploy-drops-data":
-        "A deployment removes or replaces each shipped file that the program has not changed. This \
-         one would do that to a file NAME beside which the program has written NAME-*, as SQLite \
-         does with its journal, or to a folder in which it has written. Ship those files unchanged \
-         in the new version, or give them up with --discard PATH. What the program has written \
-         stays even then, so give a new database another name. To avoid this, ship initial data \
-         in a folder `seed`, and let the start command copy it if its target is missing.";
+        "An image sees only its volumes, and the volume /data is the folder `data` of the \
+         program's working folder. So before a program moves to an image, deploy one version whose \
+         command moves its data there, as in `--run '[ -d data ] || { mkdir data; mv shop.db* \
+         data; }; ..'`. Paths that begin with ~/ are in the program's HOME. A deployment also \
+         removes or replaces each shipped file that the program has not changed. That is refused \
+         for a file beside which the program has written, such as NAME-wal or NAME.wal, and for a \
+         folder in which it has. Ship those files unchanged in the new version. --discard PATH \
+         gives data up in both cases. What the program has written stays even then, so give a new \
+         database another name. To avoid this, ship initial data in a folder `seed`, and let the \
+         start command copy it if its target is missing.";
+    "program-stranded-files":
+        "An earlier version has written files that no volume of the running image covers. The \
+         image does not see them, so it may have started with an empty database. Checkpoints and \
+         backups still keep them, and no erasure reaches them. The operations listener names them. \
+         They are in /quorate/work, or in /quorate/home if they begin with ~/. Deploy one version \
+         that moves them into a volume, or deletes them, and let it execute a request. If the \
+         image has no shell for that, use --root none with the old --files. A move must not \
+         overwrite what the image has stored since.";
     "program-no-files":
         "`dev`, `doctor` and a deployment to a local cluster take the program's files from the \
          current folder. `init` and `deploy --config` take them only from --files. Without it, the \

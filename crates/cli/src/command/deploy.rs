@@ -76,8 +76,8 @@ pub(crate) struct Deploy {
     /// cluster without --image, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
-    /// A file or folder of the running version that may go, although the program has added data to
-    /// it. It may be repeated, and is not part of the version
+    /// A file or folder that the new version may drop or no longer see, although it holds data. It
+    /// may be repeated, and is not part of the version
     #[arg(long, value_name = "PATH")]
     discard: Vec<String>,
     /// Vote at once, even if the running version has executed no request. What it did at its start,

@@ -5,7 +5,7 @@ use crate::{
     cluster::{MockGateway, plain_response, request_header},
     epochs::Consortium,
     machine,
-    running::{Dev, EVENT_TIMEOUT, STORED_PORTS, free_ports_for, gateway, wait_for},
+    running::{Dev, EVENT_TIMEOUT, STORED_PORTS, free_ports_for, gateway, status_of, wait_for},
 };
 use quorate_client::{Call, Client, Options, Url, read_policy};
 use quorate_host::program::Mechanism;
@@ -326,6 +326,45 @@ fn an_image_of_the_seventh_release_replays_with_its_volume_and_its_variables() {
     let report = cluster.user.line(&format!("audit --output json --policy {POLICY} {own}"));
     let report = report.exits(0).json();
     assert!(report["re_executed"] == true && report["re_executed_from"].is_null(), "{report}");
+}
+
+/// Builds `image.tar` from `image.c`, which stores its values under the same names as the program
+/// of `traced-0.6.0`, but in its volume.
+const BUILD_IMAGE: &str = r#"
+    mkdir root saved
+    cc -Os -static -nostdlib -ffreestanding -fno-stack-protector -o root/server "$0/image.c"
+    tar -C root -cf saved/layer.tar .; hash=$(sha256sum saved/layer.tar | cut -c-64)
+    echo '{"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": ["sha256:'$hash'"]},
+        "config": {"Cmd": ["/server"], "Env": ["STORE=/data", "SECRET=none"],
+        "ExposedPorts": {"80/tcp": {}}, "Volumes": {"/data": {}}}}' >saved/config.json
+    echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' >saved/manifest.json
+    tar -C saved -cf image.tar ."#;
+
+#[test]
+fn a_program_of_the_sixth_release_moves_to_an_image_only_with_its_data() {
+    if !machine::require(&Mechanism::DEFAULT) {
+        return;
+    }
+    let cluster = unpack("traced-0.6.0");
+    let user = &cluster.user;
+    let mut build = Command::new("sh");
+    build.args(["-ec", BUILD_IMAGE, STORED]).current_dir(user.home.path());
+    assert!(build.status().unwrap().success());
+    let mut dev = Dev::start(user, &["--dir", "cluster"]);
+    let url = gateway(&dev.event("ready"), 0);
+
+    let refusal =
+        user.line(&format!("deploy --image image.tar {url}")).fails(1, "deploy-drops-data");
+    assert!(refusal.stderr.contains("_kv_k0") && refusal.stderr.contains("data/"), "{refusal:?}");
+    assert!(!refusal.stderr.contains("program-no-files"), "{refusal:?}");
+
+    // No client calls between the two deployments.
+    let moving = "[ -d data ] || { mkdir data; mv _kv_* data; }; cd data && exec ../stamps {port}";
+    user.run(&["deploy", "--files", "cluster/r0/program", "--run", moving, &url]).exits(0);
+    user.line(&format!("deploy --image image.tar {url}")).exits(0);
+    assert!(!status_of(&url).to_string().contains("program-stranded-files"));
+    assert_eq!(dev.stop(), Some(0));
+    check_cluster(&cluster, &[]);
 }
 
 /// `write-outbox.py` describes the three calls.

@@ -60,7 +60,7 @@ mod start;
 mod switch;
 
 pub use backup::{CopiedVersions, OpenState, StateFile};
-pub use dropped::{CarriedFiles, DroppedFiles};
+pub use dropped::{CarriedFiles, DataPaths, DroppedFiles, stranded_warning};
 pub use quorate_replica::checkpoints::PackedState;
 pub use start::LastSwitch;
 pub(crate) use start::StartPoint;

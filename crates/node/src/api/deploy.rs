@@ -6,8 +6,10 @@ mod calls;
 mod dropped;
 mod own_acceptance;
 mod start;
+mod waiting;
 
 use crate::api::backend::{Node, blocking};
+use dropped::check_dropped;
 use own_acceptance::OwnAcceptance;
 use quorate_config::{AnswerRules, START_WAIT_MS_MAX};
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
@@ -26,13 +28,10 @@ use quorate_system::clock::wall_clock;
 use quorate_types::{Acceptance, Digest, PublicKey, Refusal, Signature};
 use start::RunningStart;
 use std::{path::Path, time::Duration};
-use tokio::time::{sleep, timeout};
+use waiting::wait_until;
 
 /// How long the replica's status may lag behind a response that it sent.
 const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
-
-/// How often the status is polled during that time.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Signs an operator's request to its own replica, with the keys in the folder `keys`.
 pub fn sign_version(version: &mut NewVersion, keys: &Path, origin: &str) -> Result<(), KeyError> {
@@ -246,12 +245,16 @@ impl Node {
         new: &NewVersion,
         deployments: &Deployments,
     ) -> Result<(Option<UnusedStart>, RemovedFiles), Refusal> {
+        // A copy of the running version has the same files, and repeats its start.
+        if new.again.is_some() {
+            return Ok(Default::default());
+        }
         let Some(instance) = self.status.instance() else { return Ok(Default::default()) };
         let running =
             RunningStart::new(self, instance, KeptStates::beside(&plan.home), deployments);
-        let start = running.keep(version, new).await?;
-        let carried = running.carried_files(start);
-        Ok((start, self.check_dropped(plan, version, carried, &new.discard).await?))
+        let start = running.keep(version, new.unchecked).await?;
+        let is_undone = running.is_undone(start);
+        Ok((start, check_dropped((plan, instance), version, is_undone, &new.discard).await?))
     }
 
     /// Submits this replica's acceptance of a version, and waits until it is ordered.
@@ -301,12 +304,8 @@ impl Node {
 
     /// Returns the deployments once they meet a condition; `None` on timeout.
     async fn deployments_once(&self, is_met: impl Fn(&Deployments) -> bool) -> Option<Deployments> {
-        let met = async {
-            while !is_met(&self.deployments()) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(STATUS_LAG_MAX, met).await.ok().map(|()| self.deployments())
+        let was_met = wait_until(STATUS_LAG_MAX, || is_met(&self.deployments())).await;
+        was_met.then(|| self.deployments())
     }
 
     /// Checks that the operator may deploy this version. Returns the plan of the current program.

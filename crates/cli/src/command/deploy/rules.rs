@@ -21,7 +21,8 @@ const NO_FILES: &str = "the running version has files, but this one has none, so
 
 /// Warns if a version without files would replace one that has some.
 pub(super) async fn warn_of_lost_files(members: &[Endpoint], new: &NewVersion, console: &Console) {
-    if new.files.is_some() || new.again.is_some() {
+    // An image brings its own code.
+    if new.files.is_some() || new.again.is_some() || Preamble::of(&new.run).image.is_some() {
         return;
     }
     for member in members {

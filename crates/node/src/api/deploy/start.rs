@@ -5,22 +5,18 @@
 //! like any request. A deployment that goes back orders none, or it would keep a bad migration.
 
 use super::{
-    POLL_INTERVAL,
     calls::{Calls, Versions, find_calls},
+    waiting::{CATCH_UP_TIMEOUT, wait_until},
 };
 use crate::api::backend::{Node, blocking};
-use quorate_gateway::{Audience, NewVersion, UnusedStart};
+use quorate_gateway::{Audience, UnusedStart};
 use quorate_host::{
     InstanceMetrics, InstanceState,
-    program::states::{CarriedFiles, KeptStates, LastSwitch},
+    program::states::{KeptStates, LastSwitch},
 };
 use quorate_replica::{Deployments, reads::probe, was_called};
 use quorate_types::{Digest, Exchange, Index, Refusal, Salt};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-
-/// How long the replica may take to catch up, and its instance to reach a request.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long layer 2 may take to execute a probe, also while no sequencer leads.
 const FORCED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,13 +44,9 @@ impl<'a> RunningStart<'a> {
     pub(super) async fn keep(
         &self,
         version: Digest,
-        request: &NewVersion,
+        is_unchecked: bool,
     ) -> Result<Option<UnusedStart>, Refusal> {
-        // A copy of the running version repeats its start, as after a checkpoint.
-        if request.again.is_some() {
-            return Ok(None);
-        }
-        if !request.unchecked && self.calls().await? == Calls::None {
+        if !is_unchecked && self.calls().await? == Calls::None {
             // The rest of the log may hold a call, or a version that the probe must not reach.
             self.wait_until_ready().await?;
         }
@@ -63,7 +55,7 @@ impl<'a> RunningStart<'a> {
             self.wait_until_passed(entry).await;
             return Ok(None);
         }
-        if request.unchecked {
+        if is_unchecked {
             return Ok(Some(UnusedStart::Unchecked));
         }
         if self.goes_back(version).await? {
@@ -81,16 +73,10 @@ impl<'a> RunningStart<'a> {
         judge_probe(is_executed, self.instance.is_broken()).map(Some)
     }
 
-    /// Returns which files the next version finds, if this becomes of the start.
-    pub(super) fn carried_files(&self, start: Option<UnusedStart>) -> CarriedFiles {
-        let is_dropped = start.is_some_and(|start| start != UnusedStart::Kept);
-        if is_dropped && self.states.last_switch().is_some_and(|last| self.is_newest(&last)) {
-            CarriedFiles::Kept
-        } else if matches!(self.instance.state(), InstanceState::InStep { .. }) {
-            CarriedFiles::Live
-        } else {
-            CarriedFiles::LastServed
-        }
+    /// Whether the next version finds this replica's newest kept state, if this becomes of the start.
+    pub(super) fn is_undone(&self, start: Option<UnusedStart>) -> bool {
+        start.is_some_and(|start| start != UnusedStart::Kept)
+            && self.states.last_switch().is_some_and(|last| self.is_newest(&last))
     }
 
     fn has_layer2(&self) -> bool {
@@ -200,16 +186,6 @@ impl<'a> RunningStart<'a> {
             _ => Ok(()),
         }
     }
-}
-
-async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
-    let done = async {
-        while !is_done() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    // Each caller looks at the state again.
-    let _ = timeout(limit, done).await;
 }
 
 /// Decides by the probe's outcome, and by the state of this replica's instance.
