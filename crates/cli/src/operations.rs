@@ -112,6 +112,8 @@ pub(crate) struct TargetReplicas {
     pub(crate) group: Option<String>,
     /// Their operations listeners.
     pub(crate) operations: Vec<Endpoint>,
+    /// Where the other members show their status.
+    pub(crate) peers: Vec<Endpoint>,
     /// The key folder and the chain's origin, if requests must be signed.
     pub(crate) keys: Option<(PathBuf, String)>,
     /// The committee, if the request goes to all replicas.
@@ -124,7 +126,11 @@ impl TargetReplicas {
     /// Returns the replica of a `quorate.toml`.
     fn from_config(path: &Path) -> Result<Self, Failure> {
         let config = files::load_config(path)?;
+        let others = config.members().iter().filter(|member| member.id != config.me());
         Ok(Self {
+            peers: others
+                .filter_map(|member| Some(parse_url(&member.gateway).ok()?.endpoint))
+                .collect(),
             operations: vec![listener(config.file().listen.operations)?],
             keys: Some((config.keys(), config.policy().origin_text().to_owned())),
             committee: None,
@@ -150,8 +156,10 @@ impl TargetReplicas {
         let is_silent =
             |id| status.sites.iter().any(|it| it.silent_ms.is_some() && it.replicas.contains(&id));
         let ids = [status.replica].into_iter().chain(status.peers.iter().map(|peer| peer.id));
+        let operations: Vec<_> = operations.collect::<Result<_, _>>()?;
         Ok(Self {
-            operations: operations.collect::<Result<_, _>>()?,
+            peers: operations.clone(),
+            operations,
             keys: None,
             group: status.group.clone(),
             committee: Some(committee),

@@ -215,7 +215,12 @@ pub struct NewVersion {
     /// The files and folders that may go or be hidden, although the program seems to use them as data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub discard: Vec<String>,
-    /// Whether to vote without first keeping what the running version did at its start.
+    /// The first lines of `run` under which other members run the program. They only help to find
+    /// a decided version by its hash, so no signature covers them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hints: Vec<String>,
+    /// Whether to vote without first keeping what the running version did at its start, and even if
+    /// the replica lacks a decided version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchecked: bool,
     /// Whether the operator accepts the version. Otherwise the replica only stores it.

@@ -140,9 +140,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "deploy-missing":
         "The replicas agreed on a new version of the service's program, but this replica or \
          sequencer lacks it, so its instance answers nothing. Repeat the others' `quorate deploy` \
-         at this member, with the same --image, or the same --run and --files. If it prints \
-         another version, add the options of earlier deployments. The instance continues within \
-         seconds.";
+         at this member, with the same --image, or the same --run and --files. Add the --env-file \
+         or the --root that it has inherited. The instance continues within seconds. Until then, \
+         a replica refuses to vote for any other version, unless f + 1 other members have accepted \
+         that, or you pass --unchecked.";
     "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \
          version covers each file's name, contents and executable bit. It excludes .git, linked \

@@ -1,5 +1,6 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
+mod hints;
 mod proposal;
 mod rollout;
 mod rules;
@@ -13,7 +14,7 @@ use crate::{
     runtime::block_on,
     status::{self, acceptances_text},
 };
-use proposal::{is_deployed, propose};
+use proposal::{Proposal, is_deployed};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
@@ -80,8 +81,8 @@ pub(crate) struct Deploy {
     /// may be repeated, and is not part of the version
     #[arg(long, value_name = "PATH")]
     discard: Vec<String>,
-    /// Vote at once, even if the running version has executed no request. What it did at its start,
-    /// such as a migration, is then undone. This is not part of the version
+    /// Vote even if this replica lacks a deployed version, or the running one has executed no
+    /// request. In the latter case, what it did at its start, such as a migration, is undone
     #[arg(long)]
     unchecked: bool,
     /// A tar file with the version's interpreter, libraries and system files, as `docker export`
@@ -198,7 +199,7 @@ impl Deploy {
         let authorities = self.target.cacert.authorities();
         let asked =
             Preamble { again: self.again.is_some().then_some(true), ..Preamble::of(&request.run) };
-        let missing =
+        let lacks_version =
             rules::check_replicas(&target.operations, &authorities, &asked, console).await?;
         rules::warn_of_lost_files(&target.operations, &request, console).await;
         if let Some((image, rules)) = self.image.asked()? {
@@ -211,15 +212,11 @@ impl Deploy {
             }
         }
         let (StagedVersion { version, is_running, withdraws, .. }, reached) =
-            propose(target, request, console).await?;
+            Proposal { target, authorities: &authorities, lacks_version }
+                .run(request, console)
+                .await?;
         if !console.is_json() {
             console.line(format_args!("version   {version}"));
-            for lacked in missing.iter().filter(|lacked| **lacked != version) {
-                console.note(format_args!(
-                    "warning: this is not the deployed version {lacked}, which the replica lacks; \
-                     to supply that, also repeat its image or root, --env-file and other options"
-                ));
-            }
         }
         if withdraws && !console.is_json() {
             console.line("withdrawn your acceptance of another version");
@@ -324,6 +321,7 @@ impl Deploy {
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
             discard: self.discard.clone(),
+            hints: Vec::new(),
             unchecked: self.unchecked,
             accept: false,
             signature: None,

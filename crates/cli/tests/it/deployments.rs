@@ -4,6 +4,7 @@ mod accepting;
 mod images;
 mod late_programs;
 mod migrations;
+mod missing;
 mod restarts;
 mod updates;
 

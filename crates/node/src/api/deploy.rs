@@ -4,6 +4,7 @@
 mod again;
 mod calls;
 mod dropped;
+mod missing;
 mod own_acceptance;
 mod start;
 mod waiting;
@@ -111,7 +112,9 @@ pub(crate) async fn store(
         if let Some((hash, file)) = asked.env_file_hash().zip(new.env_file) {
             versions.add_env_file(&hash, &EnvFile::read(&file)?)?;
         }
-        let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
+        let hints = Vec::from_iter(new.hints.iter().map(|hint| Preamble::of(hint)));
+        let (version, is_new) =
+            versions.add_with_hints(&new.run, new.files.as_deref(), &decided, &hints)?;
         // A new edition may ask more of a mechanism that the version inherits.
         let rules = versions.rules_of(&version).unwrap_or_default();
         rules.check_machine()?;
@@ -127,16 +130,6 @@ pub(crate) async fn store(
         Ok((version, is_new))
     });
     added.await?.map_err(refusal)
-}
-
-fn learner_refusal(given: Digest, missing: Option<Digest>) -> Refusal {
-    let advice = missing.map_or("none is missing now".to_owned(), |missing| {
-        format!(
-            "for {missing}, also pass the options that it inherited, such as --checkpoint-entries"
-        )
-    });
-    let detail = format!("a new member takes only missing versions, not {given}; {advice}");
-    Refusal::new(503, "not-ready", detail)
 }
 
 fn outdated() -> Refusal {
@@ -195,7 +188,7 @@ impl Node {
         let current = self.status.instance().and_then(|instance| instance.version());
         let decided = current.into_iter().chain(self.deployments().version).collect();
         let versions = ProgramVersions::beside(&plan.home);
-        let (version, is_new) = store(versions, new.clone(), decided).await?;
+        let (version, is_new) = store(versions.clone(), new.clone(), decided).await?;
         let deployments = self.deployments();
         let running = deployments.version.or_else(|| self.status.instance()?.version());
         let is_running = running == Some(version) || missing == Some(version);
@@ -216,12 +209,12 @@ impl Node {
             removes: RemovedFiles::default(),
             start: None,
         };
-        // A learner has no vote. A recorded acceptance would have to be withdrawn later.
-        if proposes && self.config.joining().is_some() {
-            return Err(learner_refusal(version, missing));
-        }
         // A member must always be able to add a decided version.
         if proposes {
+            // The instance notices only after a while that a version is missing, or has arrived.
+            let mut needed = missing.into_iter().chain(deployments.version);
+            let lacked = needed.find(|needed| !versions.is_complete(needed));
+            self.check_may_vote(version, lacked, &new, &deployments)?;
             let checked = self.check_switch(plan, version, &new, &deployments).await;
             if self.deployments().version == Some(version) {
                 // The other operators were faster.
@@ -370,18 +363,12 @@ mod tests {
             env_file: None,
             again: None,
             discard: Vec::new(),
+            hints: Vec::new(),
             unchecked: false,
             accept: false,
             signature: None,
         };
         assert!(check_form(&new, false).is_ok() && check_form(&new, true).is_err());
-    }
-
-    #[test]
-    fn a_learner_is_told_both_the_given_version_and_the_missing_one() {
-        let [given, missing] = [Digest([1; 32]), Digest([2; 32])];
-        let detail = learner_refusal(given, Some(missing)).detail;
-        assert!(detail.contains(&format!("not {given}; for {missing}")), "{detail}");
     }
 
     #[test]

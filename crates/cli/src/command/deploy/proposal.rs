@@ -1,6 +1,6 @@
 //! Hands a version to the operator's replicas, and has them vote for it.
 
-use super::rules;
+use super::{hints, rules};
 use crate::{
     Console, Failure,
     operations::{TargetReplicas, post},
@@ -8,88 +8,179 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, RemovedFiles, StagedVersion, UnusedStart};
+use quorate_host::DEPLOY_MISSING;
 use quorate_node::sign_version;
 
-/// Stages the version at all replicas before any accepts it, so that all have it at the switch.
-pub(super) async fn propose(
-    target: &TargetReplicas,
-    mut request: NewVersion,
-    console: &Console,
-) -> Result<(StagedVersion, Vec<Endpoint>), Failure> {
-    let (mut reached, mut last, mut is_change) = (Vec::new(), None, false);
-    let (mut withdraws, mut supplied) = (false, Vec::new());
-    let mut start = None;
-    for endpoint in &target.operations {
-        match send_version(target, endpoint, &request).await {
-            Ok(staged) => {
-                is_change |= staged.is_new || !staged.is_running || staged.withdraws;
-                withdraws |= staged.withdraws;
-                start = start.or(staged.start);
-                // The copy may run before the last replica is asked, which must not make another.
-                if let Some(again) = &mut request.again {
-                    again.clone_from(&staged.version);
-                }
-                if staged.is_new && staged.is_running && !staged.withdraws {
-                    supplied.push(endpoint);
-                }
-                last = Some(StagedVersion { withdraws, ..staged });
-                reached.push(endpoint.clone());
+/// The codes with which a replica says that a version needs a file that it has not got.
+const LACKS_INPUT: [&str; 2] = ["program-env-file", "program-root"];
+
+/// The replicas that get a version.
+pub(super) struct Proposal<'a> {
+    pub(super) target: &'a TargetReplicas,
+    pub(super) authorities: &'a Authorities,
+    /// Whether the status of one of them says that it lacks a deployed version.
+    pub(super) lacks_version: bool,
+}
+
+/// What the replicas have answered before any of them votes.
+#[derive(Default)]
+struct Staging {
+    reached: Vec<Endpoint>,
+    /// Those that lacked the version. They may be past it by now, and would accept a rollback to it.
+    supplied: Vec<Endpoint>,
+    last: Option<StagedVersion>,
+    is_change: bool,
+}
+
+impl Staging {
+    fn add(&mut self, endpoint: &Endpoint, mut staged: StagedVersion) {
+        self.is_change |= staged.is_new || !staged.is_running || staged.withdraws;
+        if staged.is_new && staged.is_running && !staged.withdraws {
+            self.supplied.push(endpoint.clone());
+        }
+        if let Some(last) = &self.last {
+            staged.withdraws |= last.withdraws;
+            staged.start = last.start.or(staged.start);
+        }
+        self.last = Some(staged);
+        self.reached.push(endpoint.clone());
+    }
+}
+
+impl Proposal<'_> {
+    /// Stages the version at all replicas before any accepts it, so that all have it at the switch.
+    /// Returns it, with the replicas that were reached.
+    pub(super) async fn run(
+        &self,
+        mut request: NewVersion,
+        console: &Console,
+    ) -> Result<(StagedVersion, Vec<Endpoint>), Failure> {
+        let Staging { mut reached, supplied, last, is_change } =
+            self.stage(&mut request, console).await?;
+        reached.retain(|endpoint| self.target.voter(endpoint).is_some());
+        self.target.check_enough(reached.iter(), "deploy-unanswered")?;
+        let staged =
+            last.ok_or_else(|| Failure::failed("deploy-unanswered", "no replica is reachable"))?;
+        if staged.is_running && !staged.is_new && !staged.withdraws {
+            rules::check_none_pending(&reached, &staged.version).await?;
+        }
+        // One organisation cannot know whether the others already form a quorum, and any operator may
+        // correct the readiness settings of a deployed version.
+        let may_repeat = self.target.keys.is_some()
+            || request.again.is_some()
+            || request.ready_output.is_some()
+            || request.start_wait_ms.is_some();
+        if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
+            let message = format!("the service already runs this version, {}", staged.version);
+            return Err(Failure::failed("deploy-same-version", message).hint(
+                "the command line and the hashed files are unchanged; to deploy another virtual \
+                 environment or linked folder, change a file such as requirements.txt too",
+            ));
+        }
+        print_effects(console, &request, &staged);
+        request.accept = true;
+        for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
+            if self.send_with_hints(endpoint, &request).await?.version != staged.version {
+                let message = "the files changed while they were read";
+                return Err(Failure::failed("deploy-outdated", message));
             }
-            // A replica that is down does not block the others.
-            Err(failure) if target.has_several() && failure.code == "connect" => {
-                console.note(format_args!(
-                    "{endpoint} cannot be reached; run the same command again once it is back"
-                ));
+        }
+        Ok((staged, reached))
+    }
+
+    async fn stage(&self, request: &mut NewVersion, console: &Console) -> Result<Staging, Failure> {
+        let mut staging = Staging::default();
+        let mut lacking = Vec::new();
+        for endpoint in &self.target.operations {
+            let sent = if self.target.has_several() {
+                self.send(endpoint, request).await
+            } else {
+                self.send_with_hints(endpoint, request).await
+            };
+            match sent {
+                Ok(staged) => {
+                    // The copy may run before the last replica is asked, which must not make another.
+                    if let Some(again) = &mut request.again {
+                        again.clone_from(&staged.version);
+                    }
+                    staging.add(endpoint, staged);
+                }
+                // A replica that is down does not block the others.
+                Err(failure) if self.target.has_several() && failure.code == "connect" => {
+                    console.note(format_args!(
+                        "{endpoint} cannot be reached; run the same command again once it is back"
+                    ));
+                }
+                Err(failure) if self.target.has_several() && failure.code == DEPLOY_MISSING => {
+                    lacking.push(endpoint);
+                }
+                Err(failure) => return Err(failure),
             }
-            Err(failure) => return Err(failure),
+        }
+        let is_proposed = staging.last.as_ref().is_some_and(|staged| !staged.is_running);
+        for endpoint in lacking {
+            if is_proposed && request.again.is_none() {
+                // It has stored the version, and votes once the others have.
+                staging.reached.push(endpoint.clone());
+            } else {
+                staging.add(endpoint, self.send_with_hints(endpoint, request).await?);
+            }
+        }
+        Ok(staging)
+    }
+
+    /// Sends the request. If the replica lacks a version and refuses, it gets another try with the
+    /// rules of the other members. That supplies the version, or shows which option is missing.
+    async fn send_with_hints(
+        &self,
+        endpoint: &Endpoint,
+        request: &NewVersion,
+    ) -> Result<StagedVersion, Failure> {
+        let refusal = match self.send(endpoint, request).await {
+            Err(failure) if self.may_need_hints(&failure) && request.again.is_none() => failure,
+            answered => return answered,
+        };
+        let hints = hints::ask(&self.target.peers, self.authorities).await;
+        match self.send(endpoint, &NewVersion { hints, ..request.clone() }).await {
+            Err(failure) if LACKS_INPUT.contains(&&*failure.code) => Err(failure.hint(
+                "the missing version has inherited that option from an earlier deployment; no vote \
+                 was cast",
+            )),
+            // An older release refuses the hints themselves.
+            Err(_) => Err(refusal),
+            supplied => supplied,
         }
     }
-    reached.retain(|it| target.voter(it).is_some());
-    target.check_enough(reached.iter(), "deploy-unanswered")?;
-    let staged =
-        last.ok_or_else(|| Failure::failed("deploy-unanswered", "no replica is reachable"))?;
-    if staged.is_running && !staged.is_new && !staged.withdraws {
-        rules::check_none_pending(&reached, &staged.version).await?;
+
+    fn may_need_hints(&self, failure: &Failure) -> bool {
+        failure.code == DEPLOY_MISSING
+            || self.lacks_version && ["not-ready", "program-options"].contains(&&*failure.code)
     }
-    // One organisation cannot know whether the others already form a quorum, and any operator may
-    // correct the readiness settings of a deployed version.
-    let may_repeat = target.keys.is_some()
-        || request.again.is_some()
-        || request.ready_output.is_some()
-        || request.start_wait_ms.is_some();
-    if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
-        let message = format!("the service already runs this version, {}", staged.version);
-        return Err(Failure::failed("deploy-same-version", message).hint(
-            "the command line and the hashed files are unchanged; to deploy another virtual \
-             environment or linked folder, change a file such as requirements.txt too",
-        ));
-    }
-    print_effects(console, &request, start, &staged.removes);
-    request.accept = true;
-    // A replica that lacked the version may be past it by now, and would accept a rollback to it.
-    for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
-        if send_version(target, endpoint, &request).await?.version != staged.version {
-            let message = "the files changed while they were read";
-            return Err(Failure::failed("deploy-outdated", message));
+
+    async fn send(
+        &self,
+        endpoint: &Endpoint,
+        request: &NewVersion,
+    ) -> Result<StagedVersion, Failure> {
+        let mut request = request.clone();
+        if let Some((keys, origin)) = &self.target.keys {
+            sign_version(&mut request, keys, origin)
+                .map_err(|error| Failure::failed(error.code(), error))?;
         }
+        post(endpoint, "/deploy", &request).await
     }
-    Ok((staged, reached))
 }
 
 /// Says what the switch will do to the program's files.
-fn print_effects(
-    console: &Console,
-    request: &NewVersion,
-    start: Option<UnusedStart>,
-    removes: &RemovedFiles,
-) {
+fn print_effects(console: &Console, request: &NewVersion, staged: &StagedVersion) {
+    let StagedVersion { start, removes, .. } = staged;
     if let Some(warning) = start.and_then(dropped_start_warning) {
         console.warning("deploy-drops-start", warning);
     }
     if console.is_json() {
         return;
     }
-    if start == Some(UnusedStart::Kept) {
+    if *start == Some(UnusedStart::Kept) {
         console.line("keeps     what the running version did at its start, by its first request");
     }
     if removes.count > 0 {
@@ -135,17 +226,4 @@ pub(super) async fn is_deployed(replicas: &[Endpoint], version: &str) -> Result<
     let Some(replica) = replicas.first() else { return Ok(false) };
     let status = status::fetch(&Authorities::of_system(), replica).await?;
     Ok(status.deployment.and_then(|it| it.version).is_some_and(|it| it == version))
-}
-
-async fn send_version(
-    target: &TargetReplicas,
-    endpoint: &Endpoint,
-    request: &NewVersion,
-) -> Result<StagedVersion, Failure> {
-    let mut request = request.clone();
-    if let Some((keys, origin)) = &target.keys {
-        sign_version(&mut request, keys, origin)
-            .map_err(|error| Failure::failed(error.code(), error))?;
-    }
-    post(endpoint, "/deploy", &request).await
 }

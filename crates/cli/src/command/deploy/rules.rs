@@ -67,14 +67,15 @@ fn has_files(status: &serde_json::Value) -> bool {
 }
 
 /// Checks the replicas and their sequencers, and warns of those that cannot be reached. Returns
-/// the deployed versions that they lack.
+/// whether a replica lacks a deployed version.
 pub(super) async fn check_replicas(
     replicas: &[Endpoint],
     authorities: &Authorities,
     asked: &Preamble,
     console: &Console,
-) -> Result<BTreeSet<String>, Failure> {
-    let (mut missing, mut running) = (BTreeSet::new(), 0);
+) -> Result<bool, Failure> {
+    let mut lacks_version = false;
+    let mut running = 0;
     let (mut notes, mut sequencers) = (BTreeSet::new(), BTreeSet::new());
     for endpoint in replicas {
         let Ok(status) = status::fetch(authorities, endpoint).await else {
@@ -83,9 +84,7 @@ pub(super) async fn check_replicas(
         };
         sequencers.extend(status.layer2.into_iter().flat_map(|it| it.sequencers).map(|it| it.url));
         if let Some(instance) = status.instance.filter(|it| it.version.is_some()) {
-            if instance.code.as_deref() == Some(DEPLOY_MISSING) {
-                missing.extend(instance.version);
-            }
+            lacks_version |= instance.code.as_deref() == Some(DEPLOY_MISSING);
             running = running.max(edition_of(instance.rules.as_ref()));
             notes.extend(check(endpoint, instance.rules, asked)?);
         }
@@ -102,7 +101,7 @@ pub(super) async fn check_replicas(
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
     }
-    Ok(missing)
+    Ok(lacks_version)
 }
 
 /// Says which release all members need, unless the running version needs that too.

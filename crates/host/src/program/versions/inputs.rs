@@ -45,7 +45,7 @@ impl ProgramVersions {
     }
 
     /// Whether a version is stored with everything that it needs.
-    pub(crate) fn is_complete(&self, version: &Digest) -> bool {
+    pub fn is_complete(&self, version: &Digest) -> bool {
         self.contains(version) && self.missing_inputs(version).is_empty()
     }
 

@@ -5,6 +5,9 @@ use crate::program::{FilesError, ImageRules, Mechanism, Preamble};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 
+/// How many of the rules that other members name are tried.
+const HINTS_MAX: usize = 4;
+
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
     pub fn rules_of(&self, version: &Digest) -> Option<Preamble> {
@@ -25,6 +28,18 @@ impl ProgramVersions {
         files: Option<&Path>,
         decided: &[Digest],
     ) -> Result<(Digest, bool), FilesError> {
+        self.add_with_hints(command, files, decided, &[])
+    }
+
+    /// Like [`Self::add_deployed`], and also looks for a missing version under the rules that other
+    /// members name. They need not be true, because the version's hash must match.
+    pub fn add_with_hints(
+        &self,
+        command: &str,
+        files: Option<&Path>,
+        decided: &[Digest],
+        hints: &[Preamble],
+    ) -> Result<(Digest, bool), FilesError> {
         let derive = || decided.iter().try_for_each(|version| self.derive(version).map(drop));
         derive()?;
         // Requests would wait for this at the switch.
@@ -39,8 +54,12 @@ impl ProgramVersions {
             // A missing version may have inherited its rules from any stored one.
             let stored: Vec<_> =
                 self.all().iter().filter_map(|other| self.rules_of(other)).collect();
-            if let Some(command) = find_missing(&missing, (&asked, &stored), line, copy, files)? {
-                return unpack(command);
+            // Hints are tried one by one, because their combinations would be too many.
+            for hint in [&[][..]].into_iter().chain(hints.chunks(1).take(HINTS_MAX)) {
+                let known = [&stored, hint].concat();
+                if let Some(found) = find_missing(&missing, (&asked, &known), line, copy, files)? {
+                    return unpack(found);
+                }
             }
             let rules = Preamble::inherit(asked, &earlier)?;
             let command = unpack(rules.join(line))?;
@@ -164,10 +183,30 @@ fn vary<T: Clone + Eq>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::states::tests::Fixture;
 
     fn rules(names: &str) -> Preamble {
         let names = names.replace("HASH", &"a".repeat(64));
         Preamble::of_names(&Vec::from_iter(names.split_whitespace().map(str::to_owned))).unwrap()
+    }
+
+    #[test]
+    fn a_hint_finds_the_options_that_a_missing_version_has_inherited() {
+        let [peer, own] = [(); 2].map(|()| Fixture::new(&[("app", "three")]));
+        let supply = |rules: &Preamble, hints: &[Preamble]| {
+            let decided = peer.add(&rules.join("run"));
+            let added =
+                own.versions.add_with_hints("run", own.plan.files.as_deref(), &[decided], hints);
+            added.map(|(version, _is_new)| version == decided)
+        };
+        let inherited = Preamble { checkpoint_entries: Some(77), ..Preamble::NEWEST };
+        let false_hint = Preamble { checkpoint_entries: Some(78), ..Preamble::NEWEST };
+        assert_eq!(supply(&inherited, std::slice::from_ref(&false_hint)), Ok(false));
+        assert_eq!(supply(&inherited, &[false_hint, inherited.clone()]), Ok(true));
+
+        let with_variables = rules("folder contained edition-3 env-file-HASH");
+        let refusal = supply(&with_variables, std::slice::from_ref(&with_variables)).unwrap_err();
+        assert!(refusal.to_string().ends_with("pass it with --env-file"), "{refusal}");
     }
 
     #[test]
