@@ -49,9 +49,9 @@ const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_
                               descendants files";
 
 /// The modules of `cli::audit`, likewise. All of them may use `backup`.
-const AUDIT_LAYERS: &str = "archive outsider report walk upstream program differences tiles source \
-                            folder sequencer summary exchanges signatures replay since evidence \
-                            finding";
+const AUDIT_LAYERS: &str = "archive outsider report walk upstream shortcut program differences \
+                            tiles source folder sequencer summary exchanges signatures replay \
+                            since evidence finding";
 
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the
 /// crate's root.

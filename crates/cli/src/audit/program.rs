@@ -7,7 +7,11 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_config::Config;
-use quorate_host::{InstanceProblem, ReplayProgram, agreed::AgreedError, program::Mechanism};
+use quorate_host::{
+    InstanceProblem, ReplayProgram,
+    agreed::AgreedError,
+    program::{Mechanism, states::KeptStates},
+};
 use quorate_node::backup::versions_in;
 use quorate_replica::retries::Retries;
 use std::{
@@ -59,10 +63,7 @@ impl OwnedProgram {
         };
         plan.notices = notice_board(plan.rules().has(Mechanism::Trace), console);
         let mut program = ReplayProgram::new(plan).map_err(failed)?;
-        let stores = [versions_in(audited), versions_in(&audited.join("data"))];
-        program
-            .follow(replica, stores.into_iter().find(|store| store.path().is_dir()))
-            .map_err(failed)?;
+        program.follow(replica, store_in(audited)).map_err(failed)?;
         let secret = config.keys().join("common.key");
         let message =
             format!("the program needs {}, and the secrets of earlier epochs", secret.display());
@@ -106,6 +107,12 @@ impl OwnedProgram {
         tokio::time::sleep(retries.wait()).await;
         Ok(Some(endpoint))
     }
+}
+
+/// Returns the versions and the states of a backup, a data folder or a replica's folder.
+pub(super) fn store_in(audited: &Path) -> Option<KeptStates> {
+    let stores = [versions_in(audited), versions_in(&audited.join("data"))];
+    stores.into_iter().find(|store| store.path().is_dir())
 }
 
 pub(super) fn failed(problem: InstanceProblem) -> Failure {

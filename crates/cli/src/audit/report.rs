@@ -85,7 +85,7 @@ impl AuditReport {
         notes.extend(summary.beginning.map(describe));
         let (first_version, re_executed_from) = match summary.beginning {
             Some(Beginning::FirstVersion(version)) => (Some(version.to_string()), None),
-            Some(Beginning::SignedState(next)) => (None, Some(next.0)),
+            Some(Beginning::SignedState { next, .. }) => (None, Some(next.0)),
             None => (None, None),
         };
         let not_executed =
@@ -128,13 +128,11 @@ impl AuditReport {
     pub(crate) fn text(&self) -> String {
         let executed = match (&self.not_re_executed, &self.re_executed_by) {
             (Some(reason), _) => format!("not re-executed: {reason}"),
-            (None, Some(instance)) => match self.accepted_differences {
-                Some(count) => format!(
-                    "re-executed by {instance}, all answers equal except for {count} accepted \
-                     differences"
-                ),
-                None => format!("re-executed by {instance}, all answers equal"),
-            },
+            (None, Some(instance)) => {
+                let from = self.re_executed_from.map(|entry| format!(" from entry {entry}"));
+                let verdict = verdict(self.re_executed, self.accepted_differences);
+                format!("re-executed{} by {instance}{verdict}", from.unwrap_or_default())
+            }
             (None, None) => "re-executed, all state roots equal".to_owned(),
         };
         let development = if self.development { " (development keys)" } else { "" };
@@ -158,16 +156,35 @@ impl AuditReport {
     }
 }
 
+/// Operators look for `all answers equal`, so only an execution to the log's end says that.
+fn verdict(has_reached_end: bool, accepted_differences: Option<u64>) -> String {
+    match (has_reached_end, accepted_differences) {
+        (true, None) => ", all answers equal".to_owned(),
+        (true, Some(count)) => {
+            format!(", all answers equal except for {count} accepted differences")
+        }
+        (false, None) => "; the later requests were not executed".to_owned(),
+        (false, Some(count)) => {
+            format!(", with {count} accepted differences; the later requests were not executed")
+        }
+    }
+}
+
 fn describe(beginning: Beginning) -> String {
     match beginning {
         Beginning::FirstVersion(version) => format!(
             "no entry names the first version, {version}; compare it with \
              `copy.rules.first_version` in the status of f + 1 gateways"
         ),
-        Beginning::SignedState(next) => format!(
-            "the log is pruned, so the execution began at entry {next}, from a state that f + 1 \
-             members have signed"
-        ),
+        Beginning::SignedState { next, missing } => {
+            let cause = missing.map_or("the log is pruned".to_owned(), |version| {
+                format!("the version {version} is missing")
+            });
+            format!(
+                "{cause}, so the execution began at entry {next}, from a state that f + 1 members \
+                 have signed"
+            )
+        }
     }
 }
 
@@ -194,4 +211,17 @@ fn unchecked(policies: &PolicyChain, summary: &WalkSummary) -> Vec<String> {
         notes.push("only an execution checks the signatures in the sequencers' batches".to_owned());
     }
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_execution_that_has_stopped_early_never_says_that_all_answers_are_equal() {
+        for accepted in [None, Some(2)] {
+            assert!(verdict(true, accepted).contains("all answers equal"));
+            assert!(!verdict(false, accepted).contains("equal"));
+        }
+    }
 }

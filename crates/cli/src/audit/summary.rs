@@ -34,10 +34,14 @@ pub(super) struct WalkSummary {
     pub(super) acceptances: Vec<String>,
 }
 
-/// What an execution of a backup takes from that backup.
+/// What an execution takes from the audited folder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Beginning {
     FirstVersion(Digest),
-    /// The state before this entry.
-    SignedState(Index),
+    /// The state before the entry `next`.
+    SignedState {
+        next: Index,
+        /// The version for lack of which earlier entries are skipped, unless they were pruned.
+        missing: Option<Digest>,
+    },
 }

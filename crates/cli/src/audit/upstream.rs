@@ -3,7 +3,9 @@
 use super::{
     differences::Differences,
     finding::{AuditResult, Finding},
+    folder::DataFolder,
     program::{OwnedProgram, failed},
+    shortcut::Shortcut,
     summary::{Beginning, WalkSummary},
 };
 use crate::{Console, Failure, arguments::parse_instance_url, files::load_config_for_log};
@@ -44,8 +46,10 @@ pub(crate) struct FreshInstance {
     ended: Option<(Index, String)>,
     /// The program, if the audit started it.
     owned: Option<OwnedProgram>,
-    /// What an outside auditor's program begins with. It must execute everything from there.
+    /// What the program has taken from the audited folder.
     beginning: Option<Beginning>,
+    /// Whether the audit fails unless the program executes everything from there.
+    must_finish: bool,
 }
 
 impl FreshInstance {
@@ -97,12 +101,41 @@ impl FreshInstance {
     ) -> Result<Self, Failure> {
         // Each start of the program replaces this address.
         let placeholder = parse_instance_url("http://127.0.0.1:1")?.endpoint;
-        let mut instance = Self::connect(placeholder, PROGRAM_SERVICE.to_owned(), rules, policies);
-        if let Some(layer2) = &mut instance.layer2 {
-            owned.program.resume_layer(layer2).map_err(failed)?;
+        let instance = Self::connect(placeholder, PROGRAM_SERVICE.to_owned(), rules, policies);
+        let mut instance = Self { owned: Some(owned), must_finish: true, ..instance };
+        instance.begin(beginning)?;
+        Ok(instance)
+    }
+
+    /// Lets a replica's program begin at a signed state, if it cannot execute the folder's log from
+    /// its start. A restart would do the same.
+    pub(crate) fn skip_what_is_lost(
+        &mut self,
+        (log, folder): (&DataFolder, &Path),
+        console: &Console,
+    ) -> Result<(), Failure> {
+        let Some(OwnedProgram { program, .. }) = &mut self.owned else { return Ok(()) };
+        let Some(shortcut) = Shortcut::find(log, folder, program, &self.policies) else {
+            return Ok(());
+        };
+        match program.begin_at(&shortcut.state) {
+            Ok(()) => self.begin(shortcut.beginning()),
+            Err(problem) => {
+                let reason = format!("the signed state cannot be used: {}", problem.reason);
+                console.warning(problem.code, &reason);
+                Ok(())
+            }
         }
-        let missing = owned.program.missing_version();
-        Ok(Self { missing, owned: Some(owned), beginning: Some(beginning), ..instance })
+    }
+
+    fn begin(&mut self, beginning: Beginning) -> Result<(), Failure> {
+        let Some(OwnedProgram { program, .. }) = &self.owned else { return Ok(()) };
+        if let Some(layer2) = &mut self.layer2 {
+            program.resume_layer(layer2).map_err(failed)?;
+        }
+        self.missing = program.missing_version();
+        self.beginning = Some(beginning);
+        Ok(())
     }
 
     /// Returns the rules for calling an instance, as far as the policy defines them.
@@ -143,20 +176,21 @@ impl FreshInstance {
             ended: None,
             owned: None,
             beginning: None,
+            must_finish: false,
         }
     }
 
     /// Returns the first entry that the instance needs.
     pub(super) fn first_entry(&self) -> Index {
         match self.beginning {
-            Some(Beginning::SignedState(next)) => next,
+            Some(Beginning::SignedState { next, .. }) => next,
             _ => Index(0),
         }
     }
 
     /// Returns whether the audit is pointless without the instance.
     pub(super) fn is_required(&self) -> bool {
-        self.owned.is_none() || self.beginning.is_some()
+        self.owned.is_none() || self.must_finish
     }
 
     pub(super) fn url(&self) -> &str {
@@ -167,7 +201,9 @@ impl FreshInstance {
     /// accepted.
     pub(super) fn finish(&self, summary: &mut WalkSummary) -> AuditResult<()> {
         self.differences.check_all_accepted()?;
-        if let (Some(_), Some((index, reason))) = (self.beginning, &self.ended) {
+        if self.must_finish
+            && let Some((index, reason)) = &self.ended
+        {
             let message = format!("the execution has stopped at entry {index}, which {reason}");
             return Err(Failure::failed("audit-incomplete", message).into());
         }

@@ -64,8 +64,8 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "URL", conflicts_with = "service")]
     upstream: Option<String>,
     /// A replica's quorate.toml, for its `[limits]` and public URLs. Without --upstream, the audit
-    /// also starts a fresh instance of that replica's program to execute all requests again. A
-    /// sequencer's backup needs that sequencer's quorate.toml
+    /// also starts a fresh instance of that replica's program to execute all requests again, or
+    /// those after a folder's signed state if its log is pruned or a version is missing. A sequencer's backup needs that sequencer's quorate.toml
     #[arg(long, value_name = "FILE", conflicts_with = "service")]
     config: Option<PathBuf>,
     /// For a program's backup: copies of each common.key of a member. The audit then executes the
@@ -191,7 +191,7 @@ impl Audit {
                 .note(format_args!("note: this audits only {group}; each group has its own log"));
         }
         let scope = self.scope(&policies)?;
-        let replayer = match (&self.secret, &source) {
+        let mut replayer = match (&self.secret, &source) {
             (Some(secrets), LogSource::Folder(log)) => {
                 let backup = Path::new(&self.source);
                 let outsider = Outsider { backup, secrets, policies: &policies };
@@ -199,6 +199,11 @@ impl Audit {
             }
             _ => self.replayer(&policies, console)?,
         };
+        if self.secret.is_none()
+            && let (Replayer::Instance(instance), LogSource::Folder(log)) = (&mut replayer, &source)
+        {
+            instance.skip_what_is_lost((log, path), console)?;
+        }
         let result = audit(&policies, &mut source, scope, services, replayer, console).await;
         if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {
             self.check_is_one_group(policy).await?;

@@ -4,7 +4,7 @@ use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
     program::{
         FilesError, Program, ProgramPlan,
-        states::{KeptStates, NextState, StartPoint, StateFile, kept_layer::KeptLayer},
+        states::{KeptStates, NextState, OpenState, StartPoint, StateFile, kept_layer::KeptLayer},
     },
     status::state_loss::StateLoss,
     switching::saving::SaveAttempts,
@@ -92,6 +92,27 @@ impl ReplayProgram {
         self.sources = [Some(KeptStates::beside(&replica.home)), audited];
         self.plan.readiness = replica.readiness.clone();
         self.deploy(self.start.version)
+    }
+
+    /// Whether this version can be taken from one of those stores.
+    pub fn can_get(&self, version: &Digest) -> bool {
+        let mut stores = self.sources.iter().flatten().chain([&self.versions]);
+        stores.any(|store| store.is_complete(version))
+    }
+
+    /// Returns the version that the next start runs.
+    pub fn version(&self) -> Digest {
+        self.start.version
+    }
+
+    /// Begins from a state instead of genesis. The program must not have started.
+    pub fn begin_at(&mut self, state: &OpenState) -> Result<(), InstanceProblem> {
+        self.versions.install_open(state).map_err(problem)?;
+        if let Some(last) = self.versions.last_switch() {
+            self.deploy(last.running)?;
+        }
+        self.start = self.versions.start_point(&self.plan).map_err(problem)?;
+        Ok(())
     }
 
     /// Lets a version take over at the next checkpoint.

@@ -96,8 +96,33 @@ fn an_audit_executes_every_version_and_says_where_one_is_missing() {
         partial["re_executed"] == false && partial["re_executed_through"].is_u64(),
         "{partial}"
     );
+    let text = "audit --policy=cluster/policy.txt --config=cluster/r1/quorate.toml cluster/r1/data";
+    assert!(!fixture.user.line(text).exits(0).stdout.contains("all answers equal"));
     fixture.user.write("machine/form", "other {}");
     assert!(audit("cluster/r0/data").exits(3).stdout.contains("audit-upstream-differs"));
+}
+
+#[test]
+fn an_audit_that_lacks_an_earlier_version_begins_at_a_signed_state() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    let mut versions = Vec::new();
+    for form in ["{} second", "{} third"] {
+        fixture.user.write("app/form", form);
+        fixture.deploy(&fixture.line).exits(0);
+        fixture.count(0).exits(0);
+        versions.push(fixture.status(1).unwrap());
+    }
+    let second = versions[0]["copy"]["version"].as_str().unwrap();
+    fs::remove_dir_all(fixture.data(1).join("versions").join(second)).unwrap();
+    let next = versions[1]["deployment"]["decided"].as_u64().unwrap() + 1;
+    let audit =
+        "audit --policy=cluster/policy.txt --config=cluster/r1/quorate.toml cluster/r1/data";
+    wait_for("an audit from the third version's state", || {
+        let report = fixture.user.line(audit).exits(0).stdout;
+        report.contains(&format!("re-executed from entry {next} "))
+            && report.contains("all answers equal")
+            && report.contains(&format!("the version {second} is missing"))
+    });
 }
 
 #[test]

@@ -182,6 +182,16 @@ impl KeptStates {
         if signatures.0.is_empty() { Ok(()) } else { self.put_signatures(state, signatures) }
     }
 
+    /// Makes another store's state the start point of this one, as if it had been fetched.
+    pub(crate) fn install_open(&self, open: &OpenState) -> Result<(), FilesError> {
+        let file = self.path().join(FETCH_FILE);
+        open.bytes.save(&file).map_err(FilesError::at(&file))?;
+        if self.adopt_fetched(&open.state)? {
+            return Ok(());
+        }
+        Err(FilesError::at(&file)(io::Error::other("it is not the state that its name says")))
+    }
+
     /// Makes a file the start point of a new store, as if it had been fetched.
     pub fn install(&self, StateFile { state, path, .. }: &StateFile) -> Result<(), FilesError> {
         make_folder(self.path()).map_err(FilesError::at(self.path()))?;
