@@ -118,6 +118,8 @@ fn a_read_route_that_writes_is_found_and_switched_off_and_never_reaches_the_log(
         }
         user.line(&format!("status {url}")).stdout.contains("read-route-writes")
     });
+    let has_read_files = || std::fs::exists(user.path("c/r0/data/read-program")).unwrap();
+    wait_for("the read instance's files to be deleted", || !has_read_files());
     user.line("audit --policy c/policy.txt --config c/r1/quorate.toml c/r0/data").exits(0);
 }
 

@@ -10,6 +10,7 @@
 //! DATA/versions/state-ENTRY-HASH.index   how to read such a folder as one packed state
 //! DATA/versions/state-ENTRY-HASH a packed state that was fetched, or that an older release wrote
 //! DATA/versions/spare/           an outdated folder, whose files the next start reuses
+//!     entry                      the entry of the state that it was, if it was one
 //! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on a packed state
 //! DATA/versions/file-hashes      the hashes of the newest state's files
 //! DATA/versions/vouched          the newest state that f + 1 members held
@@ -31,7 +32,8 @@
 //! | function | deletes | kept safe by |
 //! |---|---|---|
 //! | `remove_state` | an offer, with its packed file | callers, which keep the vouched state |
-//! | `erase_before` | the offers before an erased entry, and the spare | likewise |
+//! | `erase_before` | the offers before an erased entry, and a spare as old | likewise |
+//! | `discard_fetched` | the parts of a fetch that has ended | callers, which run no fetch |
 //! | `forget_states_in`, `forget_lost_states` | the offers of a folder that goes | 3 |
 //! | `retire` | a folder that nothing needs, or its older layers | 2 |
 //! | `remove_kept`, `remove_older_states` | a folder without a `note` | 1 |
@@ -134,10 +136,6 @@ impl KeptStates {
     /// Creates a sequencer's store, or removes what a crash left in it.
     pub(crate) fn open(&self) -> Result<(), FilesError> {
         make_folder(self.path()).map_err(FilesError::at(self.path()))?;
-        for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
-            // This fails for folders, which are removed next.
-            let _ = fs::remove_file(self.path().join(name));
-        }
         self.remove_unfinished();
         self.remove_older_states()
     }
@@ -330,6 +328,13 @@ impl KeptStates {
         file.write_all_at(part, from)
     }
 
+    /// Removes what a fetch has left, because no erasure would reach it. No fetch may be running.
+    pub fn discard_fetched(&self) -> Result<(), FilesError> {
+        let file = self.path().join(FETCH_FILE);
+        ignore_not_found(fs::remove_file(&file)).map_err(FilesError::at(&file))?;
+        remove(&self.path().join(UNPACK_FOLDER))
+    }
+
     /// Makes the fetched file the instance's start point. Returns `false` if its hash is wrong.
     pub fn adopt_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
         self.adopt_after(state, || Ok(()))
@@ -364,9 +369,8 @@ impl KeptStates {
         state: &PackedState,
     ) -> Result<Option<(Index, KeptLayer)>, FilesError> {
         let adopted = self.keep_by_position(state);
-        let file = self.path().join(FETCH_FILE);
         // The next fetch or the next start removes a leftover.
-        let _ = (fs::remove_file(file), remove(&self.path().join(UNPACK_FOLDER)));
+        let _ = self.discard_fetched();
         adopted
     }
 

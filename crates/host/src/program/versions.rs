@@ -77,11 +77,14 @@ impl ProgramVersions {
         Self(home.with_file_name("versions"))
     }
 
-    /// Removes the partial versions that a crash left. The replica calls this when it starts.
+    /// Removes the partial versions and states that a crash left. The replica calls this when it
+    /// starts, before it fetches anything.
     pub(crate) fn remove_unfinished(&self) {
         for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
-            // A leftover only wastes space.
-            let _ = files::remove_written(&self.0.join(name));
+            let path = self.0.join(name);
+            if let Err(error) = fs::remove_file(&path).or_else(|_| files::remove_written(&path)) {
+                tracing::warn!(?path, %error, code = "program-files", "a leftover was not deleted");
+            }
         }
     }
 

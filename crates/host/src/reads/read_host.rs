@@ -7,7 +7,7 @@
 use super::read_batch::{Answers, answer_all};
 use crate::{
     CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
-    program::{Program, ProgramPlan},
+    program::{Program, ProgramPlan, remove_written},
     route,
     status::first_instance::{FirstInstance, Start},
 };
@@ -18,6 +18,7 @@ use quorate_types::{Call, Index};
 use std::{
     convert::Infallible,
     io,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -97,6 +98,15 @@ impl ReadHost {
         Ok(host)
     }
 
+    /// Deletes the files of a read instance that no longer runs, because no erasure would reach
+    /// them. `first` is the plan of the first instance.
+    pub fn remove_files(first: &ProgramPlan) {
+        let path = read_home(first);
+        if let Err(error) = remove_written(&path) {
+            warn!(?path, %error, code = "program-files", "the read instance's files were not deleted");
+        }
+    }
+
     /// Reports that the log has this size. Reads at smaller sizes have been queued by now.
     pub fn advance(&self, size: u64) {
         // A later job names a larger size.
@@ -111,6 +121,10 @@ impl ReadHost {
             let _ = self.jobs.try_send((size, Some(reads)));
         }
     }
+}
+
+fn read_home(first: &ProgramPlan) -> PathBuf {
+    first.home.with_file_name("read-program")
 }
 
 struct Follower<D: Disk> {
@@ -137,14 +151,11 @@ impl<D: Disk> Follower<D> {
     async fn run(mut self) {
         let (mut state, mut pause) = (self.first.first.state.subscribe(), RESTART_PAUSE.0);
         while !self.jobs.is_closed() {
-            if let Some(reason) = self.first.read_routes_problem() {
-                return warn!(code = READ_ROUTE_WRITES, "{reason}");
-            }
             let Ok(Some(start)) = state.wait_for(|it| it.0.is_some()).await.map(|it| it.0.clone())
             else {
                 return;
             };
-            let home = start.plan.home.with_file_name("read-program");
+            let home = read_home(&start.plan);
             let notices = start.plan.notices.shared();
             let mut program =
                 Program::new(ProgramPlan { home, notices, system: None, ..start.plan.clone() });
@@ -157,6 +168,10 @@ impl<D: Disk> Follower<D> {
             };
             let was_ready = self.drop_reads();
             program.stop().await;
+            if let Some(reason) = self.first.read_routes_problem() {
+                ReadHost::remove_files(&start.plan);
+                return warn!(code = READ_ROUTE_WRITES, "{reason}");
+            }
             if let Some(reason) = failure.filter(|_| !self.jobs.is_closed()) {
                 warn!(reason, "the read instance must be restored; reads are ordered meanwhile");
                 pause = if was_ready { RESTART_PAUSE.0 } else { RESTART_PAUSE.1.min(pause * 2) };

@@ -236,6 +236,9 @@ impl SyncDriver {
         self.store_signatures(&own.all).await;
         self.newest = own.all.last().copied();
         outgoing.extend(self.handle(SyncInput::Tick { own, up, instance }).await);
+        if !self.sync.is_fetching() {
+            self.in_background(KeptStates::discard_fetched).await;
+        }
         // Peers may not understand announcements, but one that has sent any can be asked.
         outgoing.retain(|(_, message)| announces || matches!(message, StateMessage::Ask { .. }));
         outgoing

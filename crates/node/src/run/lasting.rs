@@ -153,7 +153,11 @@ fn start_read_host(
     history: CallHistory<FileDisk>,
 ) -> Result<Option<ReadHost>, RunError> {
     let routes = &config.file().instance.read_routes;
-    let first = first.filter(|_| config.program().is_some() && !routes.is_empty());
+    let Some(plan) = config.program() else { return Ok(None) };
+    if routes.is_empty() {
+        ReadHost::remove_files(plan);
+        return Ok(None);
+    }
     let host = first.zip(config.instance_rules()).map(|(first, rules)| {
         ReadHost::start(history, rules, routes.clone(), Arc::clone(first.metrics()))
     });

@@ -146,6 +146,11 @@ impl Fetcher {
         Self { parts_max, ..self }
     }
 
+    /// Whether a fetch is in progress.
+    pub(super) fn is_fetching(&self) -> bool {
+        self.fetch.is_some()
+    }
+
     /// The bytes that the current fetch has received.
     pub(super) fn received(&self) -> u64 {
         self.fetch.as_ref().map_or(0, |fetch| fetch.received)

@@ -202,6 +202,12 @@ impl CheckpointSync {
         self.shortcut.pauses_replay(now)
     }
 
+    /// Whether a fetch is in progress. Otherwise the parts that were written are of no use.
+    #[must_use]
+    pub fn is_fetching(&self) -> bool {
+        self.fetcher.is_fetching()
+    }
+
     /// Handles one input. `now` is in milliseconds and never decreases.
     pub fn handle(&mut self, now: u64, input: SyncInput, out: &mut Vec<SyncEffect>) {
         let input = match input {

@@ -15,6 +15,9 @@ use std::{
     path::Path,
 };
 
+/// The file in the spare that names the entry before which its files were kept.
+const SPARE_ENTRY_FILE: &str = "entry";
+
 /// A lock on the folder of a kept state.
 #[derive(Debug)]
 pub(super) struct FolderLock(File);
@@ -98,15 +101,18 @@ impl KeptStates {
         rename(folder, &retired)?;
         drop(lock);
         ignore_not_found(fs::remove_file(retired.join("note")))?;
+        // A spare without its entry is only erased sooner.
+        let _ = fs::write(retired.join(SPARE_ENTRY_FILE), manifest.next.to_string());
         self.replace_spare(&retired)
     }
 
-    /// Removes the states before an entry, which the log can no longer continue. They may hold rows
-    /// that the program has deleted since.
+    /// Removes the states before an entry, which the log can no longer continue, and a spare that is
+    /// as old. They may hold rows that the program has deleted since.
     pub fn erase_before(&self, entry: Index) -> Result<(), FilesError> {
+        // The spare may be older than every state.
+        self.erase_spare(entry)?;
         let states = self.states();
         let kept = self.all_kept().filter_map(|folder| Some(read_manifest(&folder)?.next));
-        // Until the oldest state is due, the spare is left to speed up the next start.
         if kept.chain(states.iter().map(|state| state.next)).all(|next| next > entry) {
             return Ok(());
         }
@@ -116,7 +122,16 @@ impl KeptStates {
             .try_for_each(|state| self.remove_state(state))?;
         // This covers a folder that a backup was reading at an earlier call.
         self.retire_unused()?;
+        self.erase_spare(entry)
+    }
+
+    /// Removes the spare, unless it is known to be a state after this entry.
+    fn erase_spare(&self, entry: Index) -> Result<(), FilesError> {
         let spare = files::spare(self.path());
+        let noted = fs::read_to_string(spare.join(SPARE_ENTRY_FILE)).unwrap_or_default();
+        if Index(noted.parse().unwrap_or(0)) > entry {
+            return Ok(());
+        }
         let erase = || {
             // A start must not take a spare that is half removed.
             let moved = self.unfinished_folder()?;

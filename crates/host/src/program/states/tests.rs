@@ -356,8 +356,10 @@ fn an_erasure_leaves_no_older_state_and_no_spare_with_a_deleted_row() {
         checkpoint(&replica, next, text);
     }
     versions.remove_state(&versions.states()[0]).unwrap();
-    versions.erase_before(Index(4)).unwrap();
+    versions.erase_before(Index(2)).unwrap();
     assert_eq!(holders(), 2, "a state and the spare");
+    versions.erase_before(Index(4)).unwrap();
+    assert_eq!(holders(), 1, "the spare is due before any state");
     versions.erase_before(Index(5)).unwrap();
     assert_eq!(holders(), 1, "the log continues this state");
     let backup = versions.open_states();
@@ -366,4 +368,24 @@ fn an_erasure_leaves_no_older_state_and_no_spare_with_a_deleted_row() {
     drop(backup);
     versions.erase_before(Index(8)).unwrap();
     assert_eq!((holders(), kept(versions)), (0, (9, "deleted".to_owned())));
+}
+
+#[test]
+fn a_spare_of_unknown_age_is_erased_at_once() {
+    let replica = replica(3);
+    checkpoint(&replica, 9, "deleted");
+    let spare = files::spare(replica.versions.path());
+    fs::create_dir_all(spare.join("work")).unwrap();
+    replica.versions.erase_before(Index(0)).unwrap();
+    assert!(!spare.exists());
+}
+
+#[test]
+fn a_start_removes_the_files_and_the_folders_that_a_crash_has_left() {
+    let replica = replica(3);
+    let versions = &replica.versions;
+    fs::create_dir_all(versions.path().join(UNPACK_FOLDER).join("work")).unwrap();
+    versions.write_fetched_part(0, b"row").unwrap();
+    versions.remove_unfinished();
+    assert!(!versions.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
 }

@@ -184,3 +184,14 @@ async fn a_replica_that_knows_no_interval_announces_nothing_but_can_fetch() {
     }
     assert_eq!(cluster.replicas[3].checkpoints.versions.states().len(), 1);
 }
+
+#[tokio::test]
+async fn the_parts_of_a_fetch_that_has_ended_are_deleted() {
+    let mut cluster = Cluster::new(&["tea"], 1);
+    let store = cluster.replicas[0].checkpoints.versions.clone();
+    store.write_fetched_part(0, b"a deleted row").unwrap();
+    let file = store.path().join("unfinished-state");
+    assert!(file.exists());
+    cluster.run_round(&[0], |_sender, _message| {}).await;
+    assert!(!file.exists());
+}
