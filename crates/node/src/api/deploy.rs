@@ -27,7 +27,7 @@ use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
 use quorate_system::clock::wall_clock;
 use quorate_types::{Acceptance, Digest, PublicKey, Refusal, Signature};
-use start::RunningStart;
+use start::{Review, RunningStart};
 use std::{path::Path, time::Duration};
 use waiting::wait_until;
 
@@ -245,9 +245,19 @@ impl Node {
         let Some(instance) = self.status.instance() else { return Ok(Default::default()) };
         let running =
             RunningStart::new(self, instance, KeptStates::beside(&plan.home), deployments);
-        let start = running.keep(version, new.unchecked).await?;
-        let is_undone = running.is_undone(start);
-        Ok((start, check_dropped((plan, instance), version, is_undone, &new.discard).await?))
+        let check = |is_undone| check_dropped((plan, instance), version, is_undone, &new.discard);
+        let start = match running.review(version, new.unchecked).await? {
+            Review::HasServed => None,
+            Review::Dropped(reason) => Some(reason),
+            Review::NeedsProbe => {
+                // A version that is refused anyway must not make a bad migration permanent.
+                if running.wait_for_start(plan.start_timeout).await {
+                    check(false).await?;
+                }
+                Some(running.keep().await?)
+            }
+        };
+        Ok((start, check(running.is_undone(start)).await?))
     }
 
     /// Submits this replica's acceptance of a version, and waits until it is ordered.

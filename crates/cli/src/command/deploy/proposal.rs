@@ -199,8 +199,8 @@ fn dropped_start_warning(start: UnusedStart) -> Option<&'static str> {
              start; one ordered request before the switch would keep that",
         ),
         UnusedStart::Failed => Some(
-            "the running version does not serve, so its start leaves no trace: the new one finds \
-             the files as they were before it",
+            "the running version does not serve; unless it has executed a request, its start leaves \
+             no trace, and the new one finds the files as they were before it",
         ),
         UnusedStart::Unchecked => Some(
             "the running version has executed no request, so --unchecked undoes what it did at its \

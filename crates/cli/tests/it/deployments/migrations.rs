@@ -39,6 +39,18 @@ fn a_migration_without_a_request_is_undone_by_going_back_and_kept_by_going_on() 
 }
 
 #[test]
+fn a_refused_deployment_does_not_make_a_migration_permanent() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    assert_eq!(fixture.count(0).exits(0).stdout, "1");
+    fixture.deploy(&format!(": >form-wal; {}", fixture.migrating_to(500))).exits(0);
+    fixture.user.write("app/form", "{} refused");
+    fixture.deploy(&fixture.line).fails(1, "deploy-drops-data");
+    fixture.user.write("app/form", "{}");
+    fixture.deploy(&fixture.line).exits(0);
+    assert_eq!(fixture.count(1).exits(0).stdout, "2");
+}
+
+#[test]
 fn a_version_that_does_not_start_is_replaced_but_one_that_is_only_silent_is_not() {
     let silent = "    def do_HEAD(self):\n        sys.exit(1)\n\n    def do_POST";
     let program = COUNTER.replace("    def do_POST", silent);

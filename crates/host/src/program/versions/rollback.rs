@@ -18,24 +18,26 @@ enum Parts {
 }
 
 impl ProgramVersions {
-    /// Whether the stored version `new` undoes the change from `served` to `running`.
+    /// Whether the stored version `new` undoes the change from `served` to `running`. Returns `None`
+    /// if that cannot be told, because `served` is missing.
     pub fn goes_back(
         &self,
         new: &Digest,
         served: &Digest,
         running: &Digest,
-    ) -> Result<bool, FilesError> {
+    ) -> Result<Option<bool>, FilesError> {
         if new == served {
-            return Ok(true);
+            return Ok(Some(true));
         }
         for parts in [Parts::Code, Parts::CodeAndInputs] {
             let equals = |other| self.are_equal(parts, new, other);
             let undoes = || Ok(equals(served)? && !equals(running)?);
             if undoes().map_err(FilesError::at(&self.folder(new)))? {
-                return Ok(true);
+                return Ok(Some(true));
             }
         }
-        Ok(false)
+        // A missing version may have had variables or volumes that this store has never seen.
+        Ok(self.contains(served).then_some(false))
     }
 
     fn are_equal(&self, parts: Parts, stored: &Digest, other: &Digest) -> io::Result<bool> {
@@ -106,16 +108,16 @@ mod tests {
             let fixture = Fixture::new(&[]);
             let all = [new, served, running].map(|version| add(&fixture, version));
             let found = fixture.versions.goes_back(&all[0], &all[1], &all[2]);
-            assert_eq!(found, Ok(goes_back), "{served}, {running}, {new}");
+            assert_eq!(found, Ok(Some(goes_back)), "{served}, {running}, {new}");
         }
     }
 
     #[test]
-    fn a_member_that_lacks_the_earlier_version_recognises_it() {
+    fn a_member_that_lacks_the_earlier_version_recognises_it_or_cannot_tell() {
         let served = add(&Fixture::new(&[]), "run 1 edition-2");
         let fixture = Fixture::new(&[]);
         let running = add(&fixture, "run 2 edition-3");
-        for (new, goes_back) in [("run 1 edition-3", true), ("run 3 edition-3", false)] {
+        for (new, goes_back) in [("run 1 edition-3", Some(true)), ("run 3 edition-3", None)] {
             let found = fixture.versions.goes_back(&add(&fixture, new), &served, &running);
             assert_eq!(found, Ok(goes_back), "{new}");
         }

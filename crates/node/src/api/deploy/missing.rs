@@ -37,12 +37,9 @@ fn check_member(
     version: Digest,
     missing: Digest,
     deployments: &Deployments,
-    (me, committee): (ReplicaId, Committee),
+    voter: (ReplicaId, Committee),
 ) -> Result<(), Refusal> {
-    let accepts = |other: &ReplicaId| {
-        *other != me && deployments.accepted.get(other).is_some_and(|vote| vote.version == version)
-    };
-    if Tally::of(committee, committee.replicas().filter(accepts)).has_one_correct() {
+    if follows_correct_member(version, deployments, voter) {
         return Ok(());
     }
     let detail = format!(
@@ -51,6 +48,18 @@ fn check_member(
         takes_only_missing(version, Some(missing))
     );
     Err(Refusal::new(409, DEPLOY_MISSING, detail))
+}
+
+/// Whether f + 1 other members have accepted a version.
+pub(super) fn follows_correct_member(
+    version: Digest,
+    deployments: &Deployments,
+    (me, committee): (ReplicaId, Committee),
+) -> bool {
+    let accepts = |other: &ReplicaId| {
+        *other != me && deployments.accepted.get(other).is_some_and(|vote| vote.version == version)
+    };
+    Tally::of(committee, committee.replicas().filter(accepts)).has_one_correct()
 }
 
 fn learner_refusal(given: Digest, missing: Option<Digest>) -> Refusal {

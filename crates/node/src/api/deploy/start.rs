@@ -6,12 +6,13 @@
 
 use super::{
     calls::{Calls, Versions, find_calls},
+    missing::follows_correct_member,
     waiting::{CATCH_UP_TIMEOUT, wait_until},
 };
 use crate::api::backend::{Node, blocking};
 use quorate_gateway::{Audience, UnusedStart};
 use quorate_host::{
-    InstanceMetrics, InstanceState,
+    DEPLOY_MISSING, InstanceMetrics, InstanceState,
     program::states::{KeptStates, LastSwitch},
 };
 use quorate_replica::{Deployments, reads::probe, was_called};
@@ -20,6 +21,18 @@ use std::time::Duration;
 
 /// How long layer 2 may take to execute a probe, also while no sequencer leads.
 const FORCED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The longest wait for a start. The operator's command must outlast it.
+const START_WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// What a vote does to the running version's start.
+#[derive(Clone, Copy)]
+pub(super) enum Review {
+    /// A request has kept it.
+    HasServed,
+    Dropped(UnusedStart),
+    NeedsProbe,
+}
 
 /// The running version's start, at the time of a vote.
 pub(super) struct RunningStart<'a> {
@@ -39,13 +52,12 @@ impl<'a> RunningStart<'a> {
         Self { node, instance, states, deployments }
     }
 
-    /// Orders a probe if the stored `version` needs that. Returns `None` if a request has kept the
-    /// start already.
-    pub(super) async fn keep(
+    /// Finds out what a vote for the stored `version` needs. This changes nothing.
+    pub(super) async fn review(
         &self,
         version: Digest,
         is_unchecked: bool,
-    ) -> Result<Option<UnusedStart>, Refusal> {
+    ) -> Result<Review, Refusal> {
         if !is_unchecked && self.calls().await? == Calls::None {
             // The rest of the log may hold a call, or a version that the probe must not reach.
             self.wait_until_ready().await?;
@@ -53,29 +65,48 @@ impl<'a> RunningStart<'a> {
         let calls = self.calls().await?;
         if let Calls::First(entry) = calls {
             self.wait_until_passed(entry).await;
-            return Ok(None);
+            return Ok(Review::HasServed);
         }
         if is_unchecked {
-            return Ok(Some(UnusedStart::Unchecked));
+            return Ok(Review::Dropped(UnusedStart::Unchecked));
         }
-        if self.goes_back(version).await? {
-            return Ok(Some(UnusedStart::TakenBack));
-        }
-        // With layer 2, a probe would hold up the deployment until the replicas give it up.
-        if self.instance.is_broken() && (calls == Calls::SilentProbe || self.has_layer2()) {
-            return Ok(Some(UnusedStart::Failed));
-        }
+        let voter = (self.node.config.me(), self.node.config.committee());
+        let vote = Vote {
+            goes_back: self.goes_back(version).await?,
+            follows_correct_member: follows_correct_member(version, self.deployments, voter),
+            // With layer 2, a probe would hold up the deployment until the replicas give it up.
+            is_probe_futile: self.instance.is_broken()
+                && (calls == Calls::SilentProbe || self.has_layer2()),
+        };
+        Ok(vote.without_probe()?.map_or(Review::NeedsProbe, Review::Dropped))
+    }
+
+    /// Waits until the running version has started here, or has failed. Returns whether it runs.
+    pub(super) async fn wait_for_start(&self, start_timeout: Duration) -> bool {
+        let runs = || {
+            self.is_in_step() && self.states.last_switch().is_some_and(|last| self.is_newest(&last))
+        };
+        let limit = start_timeout.saturating_add(CATCH_UP_TIMEOUT).min(START_WAIT_MAX);
+        wait_until(limit, || runs() || self.instance.is_broken()).await;
+        runs()
+    }
+
+    /// Orders a probe. Once that is executed, nothing undoes the start.
+    pub(super) async fn keep(&self) -> Result<UnusedStart, Refusal> {
         if self.node.deployments().count != self.deployments.count {
             return Err(super::outdated());
         }
         let is_executed =
             if self.has_layer2() { self.force_probe().await? } else { self.order_probe().await? };
-        judge_probe(is_executed, self.instance.is_broken()).map(Some)
+        judge_probe(is_executed, self.instance.is_broken())
     }
 
     /// Whether the next version finds this replica's newest kept state, if this becomes of the start.
     pub(super) fn is_undone(&self, start: Option<UnusedStart>) -> bool {
-        start.is_some_and(|start| start != UnusedStart::Kept)
+        // With layer 2, an instance that is out of step may have had calls before.
+        let is_certain = !self.has_layer2() || self.is_in_step();
+        is_certain
+            && start.is_some_and(|start| start != UnusedStart::Kept)
             && self.states.last_switch().is_some_and(|last| self.is_newest(&last))
     }
 
@@ -112,14 +143,17 @@ impl<'a> RunningStart<'a> {
     fn has_served(&self) -> bool {
         self.deployments.version.is_none_or(|version| self.instance.version() == Some(version))
             && self.instance.was_called()
-            && matches!(self.instance.state(), InstanceState::InStep { .. })
+            && self.is_in_step()
     }
 
-    async fn goes_back(&self, version: Digest) -> Result<bool, Refusal> {
-        let Some(running) = self.deployments.version else { return Ok(false) };
-        let Some(served) = self.last_served().await? else {
-            return Err(too_early("this replica cannot tell yet which version served last"));
-        };
+    fn is_in_step(&self) -> bool {
+        matches!(self.instance.state(), InstanceState::InStep { .. })
+    }
+
+    /// Returns `None` if this replica cannot tell.
+    async fn goes_back(&self, version: Digest) -> Result<Option<bool>, Refusal> {
+        let Some(running) = self.deployments.version else { return Ok(Some(false)) };
+        let Some(served) = self.last_served().await? else { return Ok(None) };
         let states = self.states.clone();
         let goes_back = blocking(move || states.goes_back(&version, &served, &running)).await?;
         goes_back.map_err(|error| Refusal::new(500, error.code(), error.to_string()))
@@ -132,7 +166,9 @@ impl<'a> RunningStart<'a> {
             return Ok(Some(last.served));
         }
         if self.has_layer2() {
-            return Ok(Some(if self.instance.was_called() { last.running } else { last.served }));
+            // An instance that replays has not yet reached all calls of its version.
+            let served = if self.instance.was_called() { last.running } else { last.served };
+            return Ok(self.is_in_step().then_some(served));
         }
         let chain = self.node.config.rules();
         let versions = self.node.read_log(move |log| {
@@ -188,6 +224,33 @@ impl<'a> RunningStart<'a> {
     }
 }
 
+/// What a replica knows about its vote, while the running version has executed no request.
+struct Vote {
+    goes_back: Option<bool>,
+    follows_correct_member: bool,
+    is_probe_futile: bool,
+}
+
+impl Vote {
+    /// Returns why the start is dropped, or `None` if a probe must keep it.
+    fn without_probe(&self) -> Result<Option<UnusedStart>, Refusal> {
+        match self.goes_back {
+            Some(true) => Ok(Some(UnusedStart::TakenBack)),
+            _ if self.is_probe_futile => Ok(Some(UnusedStart::Failed)),
+            Some(false) => Ok(None),
+            // That member would have ordered a probe, unless the version goes back.
+            None if self.follows_correct_member => Ok(Some(UnusedStart::TakenBack)),
+            None => {
+                let detail = "the running version has executed no request, and this replica lacks \
+                              the one that served last, so it cannot tell whether this deployment \
+                              must keep or undo that start; repeat the command once more than f \
+                              others have accepted it, or once the service has answered a write";
+                Err(Refusal::new(409, DEPLOY_MISSING, detail))
+            }
+        }
+    }
+}
+
 /// Decides by the probe's outcome, and by the state of this replica's instance.
 fn judge_probe(is_executed: bool, is_broken: bool) -> Result<UnusedStart, Refusal> {
     if is_executed {
@@ -195,24 +258,28 @@ fn judge_probe(is_executed: bool, is_broken: bool) -> Result<UnusedStart, Refusa
     } else if is_broken {
         Ok(UnusedStart::Failed)
     } else {
-        Err(too_early(
-            "the running version has answered no request yet, not even a HEAD of this replica, so \
-             its migrations may still run, and this deployment would undo them",
-        ))
+        let detail = "the running version has answered no request yet, not even a HEAD of this \
+                      replica, so its migrations may still run, and this deployment would undo \
+                      them; repeat the command once the service answers, or pass --unchecked to \
+                      give up what the running version did at its start";
+        Err(Refusal::new(409, "deploy-too-early", detail))
     }
-}
-
-fn too_early(reason: &str) -> Refusal {
-    let detail = format!(
-        "{reason}; repeat the command once the service answers, or pass --unchecked to give up \
-         what the running version did at its start"
-    );
-    Refusal::new(409, "deploy-too-early", detail)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_that_cannot_tell_a_way_back_orders_no_probe_and_follows_the_others() {
+        let decide = |goes_back, follows_correct_member| {
+            Vote { goes_back, follows_correct_member, is_probe_futile: false }.without_probe()
+        };
+        assert_eq!(decide(Some(false), true), Ok(None));
+        assert_eq!(decide(Some(true), false), Ok(Some(UnusedStart::TakenBack)));
+        assert_eq!(decide(None, true), Ok(Some(UnusedStart::TakenBack)));
+        assert_eq!(decide(None, false).unwrap_err().code, DEPLOY_MISSING);
+    }
 
     #[test]
     fn a_silent_version_is_replaced_only_if_it_is_known_to_be_broken() {
