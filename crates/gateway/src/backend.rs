@@ -231,6 +231,14 @@ pub struct NewVersion {
     pub signature: Option<String>,
 }
 
+impl NewVersion {
+    /// How many [`Self::hints`] a replica tries.
+    pub const HINTS_MAX: usize = 4;
+
+    /// The most bytes of one hint. A Byzantine member chooses what its status shows.
+    pub const HINT_BYTES_MAX: usize = 8 << 10;
+}
+
 /// The result of a [`NewVersion`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct StagedVersion {

@@ -62,7 +62,8 @@ mod start;
 mod switch;
 
 pub use backup::{CopiedVersions, OpenState, StateFile};
-pub use dropped::{CarriedFiles, DataPaths, DroppedFiles, stranded_warning};
+pub(crate) use dropped::StrandedFiles;
+pub use dropped::{CarriedFiles, DataPaths, DroppedFiles};
 pub use quorate_replica::checkpoints::PackedState;
 pub use start::LastSwitch;
 pub(crate) use start::StartPoint;

@@ -33,6 +33,7 @@ mod untrusted;
 
 pub(super) use damage::{STATE_DAMAGED, shows_damage};
 pub use first::VersionHashes;
+pub use rules::Hints;
 
 use super::{
     FilesError, Preamble, ProgramPlan, Readiness,

@@ -12,7 +12,7 @@ use crate::{
     program::{
         Program, ProgramError, ProgramPlan,
         files::can_clone,
-        states::{StartPoint, served::ServedFiles},
+        states::{StartPoint, StrandedFiles, served::ServedFiles},
     },
     route,
     status::{
@@ -325,6 +325,7 @@ impl OwnProgram {
 
     fn connect(&self, endpoint: Endpoint, instance: &mut ServiceInstance) {
         self.metrics.publish_address(&endpoint);
+        self.metrics.publish_stranded(StrandedFiles::of(self.process.plan()));
         if let Some(pause) = self.metrics.switch.on_started()
             && pause > SLOW_PAUSE
         {

@@ -6,10 +6,10 @@ use super::{
     progress::ReplayProgress,
     state_loss::{REPLAY_DIFFERS, StateLoss},
 };
-use crate::{CheckpointStatus, DiskMargin, SwitchTime};
+use crate::{CheckpointStatus, DiskMargin, SwitchTime, program::states::StrandedFiles};
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
-use quorate_gateway::{DifferenceStatus, ProgramWarning, codes};
+use quorate_gateway::{Audience, DifferenceStatus, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
@@ -95,6 +95,8 @@ struct Published {
     prevents_serving: bool,
     /// Whether the program has got a call since it started.
     was_called: bool,
+    /// What its image could not see at its last start.
+    stranded: StrandedFiles,
     /// How the instance's replay differs from the log.
     findings: Option<ReplayFindings>,
     /// The entry whose request the replay needs and the log lacks.
@@ -251,6 +253,15 @@ impl InstanceMetrics {
         let is_long = locked(&self.published).replay_time > REPLAY_TIME_MAX;
         is_long
             .then(|| ProgramWarning { code: "replay-long".to_owned(), reason: reason.to_owned() })
+    }
+
+    pub(crate) fn publish_stranded(&self, stranded: StrandedFiles) {
+        locked(&self.published).stranded = stranded;
+    }
+
+    /// Returns a warning if the program runs an image, and has files outside its volumes.
+    pub fn stranded_warning(&self, audience: Audience) -> Option<ProgramWarning> {
+        locked(&self.published).stranded.warning(audience)
     }
 
     /// Returns about how long the current replay will still take.

@@ -31,10 +31,7 @@ use quorate_gateway::{
 };
 use quorate_host::{
     InstanceState, READ_ROUTE_WRITES,
-    program::{
-        ProgramPlan, SystemChanges, report,
-        states::{KeptStates, stranded_warning},
-    },
+    program::{ProgramPlan, SystemChanges, report, states::KeptStates},
     route,
 };
 use quorate_proof::{GroupId, ReadKind, idempotency};
@@ -403,7 +400,6 @@ impl Node {
             InstanceState::InStep { next } | InstanceState::Restoring { next } => Some(next.0),
             InstanceState::Stopped | InstanceState::Fenced => None,
         };
-        let is_in_step = matches!(state, InstanceState::InStep { .. });
         let url = instance.address().unwrap_or_else(|| self.config.file().service.clone());
         let (code, mut reason) =
             instance.problem().map(|it| (it.code.to_owned(), it.reason)).unzip();
@@ -421,10 +417,7 @@ impl Node {
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
             rules.warnings.extend(instance.replay_warning());
             rules.warnings.extend(changes);
-            // During a switch, the folder may still be that of the previous version.
-            if is_in_step && let Some(version) = version {
-                rules.warnings.extend(stranded_warning(&store, (&plan.home, &version), audience));
-            }
+            rules.warnings.extend(instance.stranded_warning(audience));
             rules.warnings.extend(instance.disk.warning());
             rules.warnings.extend(instance.checkpoints.warning());
             rules

@@ -20,7 +20,9 @@ use quorate_gateway::{
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{
-        EnvFile, Preamble, ProgramError, ProgramPlan, states::KeptStates, versions::ProgramVersions,
+        EnvFile, Preamble, ProgramError, ProgramPlan,
+        states::KeptStates,
+        versions::{Hints, ProgramVersions},
     },
 };
 use quorate_proof::{SignatureCheck as _, Strict};
@@ -93,11 +95,13 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     Ok(())
 }
 
-/// Stores a copy of a version with its readiness. Returns its digest, and whether it is new.
+/// Stores a copy of a version with its readiness. Returns its digest, and whether it is new. Hints
+/// may also turn it into the version that f + 1 other members have `accepted`.
 pub(crate) async fn store(
     versions: ProgramVersions,
     new: NewVersion,
     decided: Vec<Digest>,
+    accepted: Option<Digest>,
 ) -> Result<(Digest, bool), Refusal> {
     if let Some(expected) = new.again {
         return blocking(move || again::store(&versions, decided.last().copied(), &expected))
@@ -112,7 +116,10 @@ pub(crate) async fn store(
         if let Some((hash, file)) = asked.env_file_hash().zip(new.env_file) {
             versions.add_env_file(&hash, &EnvFile::read(&file)?)?;
         }
-        let hints = Vec::from_iter(new.hints.iter().map(|hint| Preamble::of(hint)));
+        let hints = new.hints.iter().filter(|hint| hint.len() <= NewVersion::HINT_BYTES_MAX);
+        let rules =
+            Vec::from_iter(hints.take(NewVersion::HINTS_MAX).map(|hint| Preamble::of(hint)));
+        let hints = Hints { accepted: if rules.is_empty() { None } else { accepted }, rules };
         let (version, is_new) =
             versions.add_with_hints(&new.run, new.files.as_deref(), &decided, &hints)?;
         // A new edition may ask more of a mechanism that the version inherits.
@@ -188,7 +195,8 @@ impl Node {
         let current = self.status.instance().and_then(|instance| instance.version());
         let decided = current.into_iter().chain(self.deployments().version).collect();
         let versions = ProgramVersions::beside(&plan.home);
-        let (version, is_new) = store(versions.clone(), new.clone(), decided).await?;
+        let accepted = self.accepted_by_correct_member(&self.deployments());
+        let (version, is_new) = store(versions.clone(), new.clone(), decided, accepted).await?;
         let deployments = self.deployments();
         let running = deployments.version.or_else(|| self.status.instance()?.version());
         let is_running = running == Some(version) || missing == Some(version);

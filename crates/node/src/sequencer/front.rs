@@ -181,9 +181,13 @@ impl SequencerOperations for Front {
         deploy::check_form(&new, true)?;
         // This is the version that runs, or the one that the log names and the sequencer lacks.
         let required = self.status().await?.sequencer.instance.and_then(|it| it.version);
-        let (version, is_new) =
-            deploy::store(ProgramVersions::clone(&versions), new, required.into_iter().collect())
-                .await?;
+        let (version, is_new) = deploy::store(
+            ProgramVersions::clone(&versions),
+            new,
+            required.into_iter().collect(),
+            None,
+        )
+        .await?;
         let is_running = required == Some(version);
         Ok(StagedVersion {
             version: version.to_string(),

@@ -3,7 +3,7 @@
 
 use crate::status;
 use quorate_client::{Authorities, Endpoint};
-use quorate_gateway::ProgramRules;
+use quorate_gateway::{NewVersion, ProgramRules};
 use quorate_host::program::Preamble;
 use std::{
     cmp::Reverse,
@@ -28,8 +28,9 @@ fn most_frequent_first<'a>(named: impl Iterator<Item = &'a ProgramRules>) -> Vec
         *counts.entry(rules.join("")).or_default() += 1;
     }
     let mut hints = Vec::from_iter(counts);
+    hints.retain(|(hint, _count)| hint.len() <= NewVersion::HINT_BYTES_MAX);
     hints.sort_by_key(|(_hint, count)| Reverse(*count));
-    hints.into_iter().map(|(hint, _count)| hint).collect()
+    hints.into_iter().take(NewVersion::HINTS_MAX).map(|(hint, _count)| hint).collect()
 }
 
 /// A status shows body rules only for people, so the operator must repeat those.
@@ -50,13 +51,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_rules_of_most_members_come_first_and_unknown_ones_are_left_out() {
+    fn the_rules_of_most_members_come_first_and_unknown_or_long_ones_are_left_out() {
         let status = |rule: &str| {
             let replace = ["--volatile-field x-served-by"];
             let rules = json!({ "agree": [rule], "checkpoint_entries": 50, "replace": replace, "warnings": [] });
             serde_json::from_value(rules).unwrap()
         };
-        let named = ["edition-2", "edition-3", "unknown", "edition-3"].map(status);
+        let long = format!("root-{}", "a".repeat(NewVersion::HINT_BYTES_MAX));
+        let named = ["edition-2", "edition-3", "unknown", &long, "edition-3"].map(status);
         let hints = most_frequent_first(named.iter());
         let expected = [3, 2].map(|edition| Preamble {
             edition,

@@ -143,8 +143,8 @@ impl Proposal<'_> {
         let hints = hints::ask(&self.target.peers, self.authorities).await;
         match self.send(endpoint, &NewVersion { hints, ..request.clone() }).await {
             Err(failure) if LACKS_INPUT.contains(&&*failure.code) => Err(failure.hint(
-                "the missing version has inherited that option from an earlier deployment; no vote \
-                 was cast",
+                "the other members' version has that option, perhaps from an earlier deployment, \
+                 and you have passed none or another file; no vote was cast",
             )),
             // An older release refuses the hints themselves.
             Err(_) => Err(refusal),
@@ -210,7 +210,7 @@ fn dropped_start_warning(start: UnusedStart) -> Option<&'static str> {
 }
 
 const WRITTEN_FILES_STAY: &str = "warning: --discard leaves the files that the program has \
-    written; SQLite would apply an old NAME-wal to a new database with the same name";
+    written, so give a new database another name: SQLite would apply an old NAME-wal to it";
 
 fn removal_text(RemovedFiles { count, bytes, first }: &RemovedFiles) -> String {
     let names = Vec::from_iter(first.iter().map(|name| name.escape_debug().to_string())).join(", ");

@@ -40,6 +40,16 @@ fn a_repeated_command_without_its_inherited_options_supplies_the_version_or_is_r
     fixture.deploy_as(0, "--env-file shop.env").exits(0);
     assert_eq!(fixture.count(0).exits(0).stdout, "2 second");
 
+    // It also follows two others to a version that inherits from the one that it lacks.
+    fixture.deploy_without_r0("{} skipped", "--checkpoint-entries 8888");
+    fixture.user.write("app/form", "{} followed");
+    for operator in [1, 2] {
+        fixture.deploy_as(operator, "").exits(0);
+    }
+    wait_for("both votes", || fixture.status(0).unwrap()["deployment"]["accepted"][1].is_object());
+    assert!(fixture.deploy_as(0, "").exits(0).stdout.contains("decided by entry"));
+    fixture.deploy_as(3, "").exits(0);
+
     // One command for all replicas lets the one that lacks a version vote last.
     fixture.deploy_without_r0("{} third", "");
     fixture.user.write("app/form", "{} fourth");

@@ -12,7 +12,7 @@ mod stranded;
 #[cfg(test)]
 mod tests;
 
-pub use stranded::stranded_warning;
+pub(crate) use stranded::StrandedFiles;
 
 use super::{KeptStates, folder::FolderIndex, served::ServedFiles};
 use crate::program::FilesError;

@@ -5,8 +5,14 @@ use crate::program::{FilesError, ImageRules, Mechanism, Preamble};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 
-/// How many of the rules that other members name are tried.
-const HINTS_MAX: usize = 4;
+/// What a replica that lacks a version learns from other members.
+#[derive(Clone, Debug, Default)]
+pub struct Hints {
+    /// The rules that they name. These need not be true, because a version's hash must match.
+    pub rules: Vec<Preamble>,
+    /// A version that f + 1 of them have accepted. It inherits from the missing one.
+    pub accepted: Option<Digest>,
+}
 
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
@@ -28,17 +34,16 @@ impl ProgramVersions {
         files: Option<&Path>,
         decided: &[Digest],
     ) -> Result<(Digest, bool), FilesError> {
-        self.add_with_hints(command, files, decided, &[])
+        self.add_with_hints(command, files, decided, &Hints::default())
     }
 
-    /// Like [`Self::add_deployed`], and also looks for a missing version under the rules that other
-    /// members name. They need not be true, because the version's hash must match.
+    /// Like [`Self::add_deployed`], and also looks for a missing version with the help of other members.
     pub fn add_with_hints(
         &self,
         command: &str,
         files: Option<&Path>,
         decided: &[Digest],
-        hints: &[Preamble],
+        hints: &Hints,
     ) -> Result<(Digest, bool), FilesError> {
         let derive = || decided.iter().try_for_each(|version| self.derive(version).map(drop));
         derive()?;
@@ -51,11 +56,12 @@ impl ProgramVersions {
             let earlier = self.stored_first().into_iter().chain(decided.iter().copied());
             let earlier: Vec<_> = earlier.filter_map(|it| self.rules_of(&it)).collect();
             let missing: Vec<_> = decided.iter().filter(|it| !self.contains(it)).collect();
+            let missing = [missing, Vec::from_iter(&hints.accepted)].concat();
             // A missing version may have inherited its rules from any stored one.
             let stored: Vec<_> =
                 self.all().iter().filter_map(|other| self.rules_of(other)).collect();
             // Hints are tried one by one, because their combinations would be too many.
-            for hint in [&[][..]].into_iter().chain(hints.chunks(1).take(HINTS_MAX)) {
+            for hint in [&[][..]].into_iter().chain(hints.rules.chunks(1)) {
                 let known = [&stored, hint].concat();
                 if let Some(found) = find_missing(&missing, (&asked, &known), line, copy, files)? {
                     return unpack(found);
@@ -195,6 +201,7 @@ mod tests {
         let [peer, own] = [(); 2].map(|()| Fixture::new(&[("app", "three")]));
         let supply = |rules: &Preamble, hints: &[Preamble]| {
             let decided = peer.add(&rules.join("run"));
+            let hints = &Hints { rules: hints.to_vec(), accepted: None };
             let added =
                 own.versions.add_with_hints("run", own.plan.files.as_deref(), &[decided], hints);
             added.map(|(version, _is_new)| version == decided)

@@ -18,7 +18,8 @@ pub(super) fn store(
         return Err(Refusal::new(503, "not-ready", "the program has not been started yet"));
     };
     if !versions.derive(&running).map_err(refusal)? {
-        let detail = format!("first deploy the running version {running} with --run and --files");
+        let detail =
+            format!("first deploy the running version {running} here, by its original command");
         return Err(Refusal::new(409, DEPLOY_MISSING, detail));
     }
     if running.to_string() == expected {

@@ -10,6 +10,13 @@ use quorate_replica::Deployments;
 use quorate_types::{Committee, Digest, Refusal, ReplicaId, Tally};
 
 impl Node {
+    /// Returns a version that f + 1 other members have accepted, if there is one.
+    pub(super) fn accepted_by_correct_member(&self, deployments: &Deployments) -> Option<Digest> {
+        let voter = (self.config.me(), self.config.committee());
+        let mut versions = deployments.accepted.values().map(|vote| vote.version);
+        versions.find(|version| follows_correct_member(*version, deployments, voter))
+    }
+
     /// Checks that this replica may vote for a version, while it lacks the version `missing`.
     pub(super) fn check_may_vote(
         &self,
@@ -44,7 +51,7 @@ fn check_member(
     }
     let detail = format!(
         "this replica lacks a deployed version, so it {}; no vote was cast. To vote for a new \
-         version instead, repeat this once more than f others have accepted it, or pass --unchecked",
+         version instead, repeat this once more than f others have accepted that very hash, or pass --unchecked",
         takes_only_missing(version, Some(missing))
     );
     Err(Refusal::new(409, DEPLOY_MISSING, detail))

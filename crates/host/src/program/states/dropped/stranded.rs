@@ -8,12 +8,10 @@ use super::{
     folders::{ProgramFolders, Walk},
 };
 use crate::program::{
-    ImageRules,
+    ImageRules, ProgramPlan,
     files::{self, ROOTS},
-    versions::ProgramVersions,
 };
 use quorate_gateway::{Audience, ProgramWarning};
-use quorate_types::Digest;
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -22,8 +20,8 @@ use std::{
 /// The name of the program's `HOME` in messages and in `--discard`.
 const HOME: &str = "~";
 
-/// The most files that a status page looks at, and the most paths that it names.
-const VISITED_MAX: usize = 1_000;
+/// A start stops looking after this many files, and the status names this many paths.
+const FOUND_MAX: usize = 1_000;
 const NAMED_MAX: usize = 5;
 
 fn folders_of(image: &ImageRules) -> impl Iterator<Item = &Path> {
@@ -64,35 +62,43 @@ pub(super) fn stranded_by(
     stranded
 }
 
-/// Returns a warning if the program in `home` runs an image, and has files outside its volumes.
-pub fn stranded_warning(
-    versions: &ProgramVersions,
-    (home, version): (&Path, &Digest),
-    audience: Audience,
-) -> Option<ProgramWarning> {
-    let image = versions.rules_of(version)?.image?;
-    let shipped = versions.folder(version).join("files");
-    let length = |path: PathBuf| path.symlink_metadata().ok().map(|file| file.len());
-    // A status page must not compare whole files.
-    let is_written =
-        |name: &PathBuf| length(shipped.join(name)) != length(files::work(home).join(name));
-    let in_work = Walk::new(home, ROOTS[0], |folder| !is_in_volume(&image, folder));
-    let in_work = in_work.take(VISITED_MAX).filter(is_written);
-    let mut found =
-        BTreeSet::from_iter(in_work.map(|name| highest_outside(&image, &name).to_owned()));
-    let in_home = Walk::new(home, ROOTS[1], |_folder| true).take(VISITED_MAX);
-    found.extend(in_home.filter_map(|name| Some(Path::new(HOME).join(name.iter().next()?))));
-    if found.is_empty() {
-        return None;
+/// The files that a started image has outside its volumes, by their highest folders.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StrandedFiles(BTreeSet<PathBuf>);
+
+impl StrandedFiles {
+    /// Looks at the folder of the program that has started with this plan.
+    pub(crate) fn of(plan: &ProgramPlan) -> Self {
+        let Some(image) = plan.rules().image else { return Self::default() };
+        let length = |path: PathBuf| path.symlink_metadata().ok().map(|file| file.len());
+        // Requests wait for a start, so it compares no whole files.
+        let is_written = |name: &PathBuf| {
+            let shipped = plan.files.as_ref().and_then(|shipped| length(shipped.join(name)));
+            shipped != length(files::work(&plan.home).join(name))
+        };
+        let in_work = Walk::new(&plan.home, ROOTS[0], |folder| !is_in_volume(&image, folder));
+        let in_work =
+            in_work.filter(is_written).map(|name| highest_outside(&image, &name).to_owned());
+        let in_home = Walk::new(&plan.home, ROOTS[1], |_folder| true);
+        let in_home = in_home.filter_map(|name| Some(Path::new(HOME).join(name.iter().next()?)));
+        Self(in_work.chain(in_home).take(FOUND_MAX).collect())
     }
-    let mut reason = "the state has files that no volume covers".to_owned();
-    // A file's name may be a user's.
-    if audience == Audience::Operators {
-        let named = Vec::from_iter(found.iter().take(NAMED_MAX).map(|path| format!("{path:?}")));
-        let more = if found.len() > NAMED_MAX { ", .." } else { "" };
-        reason += &format!(": {}{more}", named.join(", "));
+
+    /// Returns the warning for the status, if there are any.
+    pub(crate) fn warning(&self, audience: Audience) -> Option<ProgramWarning> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let mut reason = "the state has files that no volume covers".to_owned();
+        // A file's name may be a user's.
+        if audience == Audience::Operators {
+            let named =
+                Vec::from_iter(self.0.iter().take(NAMED_MAX).map(|path| format!("{path:?}")));
+            let more = if self.0.len() > NAMED_MAX { ", .." } else { "" };
+            reason += &format!(": {}{more}", named.join(", "));
+        }
+        reason += "; the image does not see them, but every checkpoint and backup keeps them, beyond \
+                   any erasure; deploy a version that moves or deletes them";
+        Some(ProgramWarning { code: "program-stranded-files".to_owned(), reason })
     }
-    reason += "; the image does not see them, but every checkpoint and backup keeps them, beyond \
-               any erasure; deploy a version that moves or deletes them";
-    Some(ProgramWarning { code: "program-stranded-files".to_owned(), reason })
 }

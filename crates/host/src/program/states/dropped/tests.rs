@@ -189,9 +189,8 @@ fn a_move_counts_only_if_the_start_that_made_it_is_kept() {
 #[test]
 fn the_status_names_stranded_files_only_to_operators() {
     let reason = |rules, written, audience| {
-        let (fixture, version) = run((rules, "notes"), written);
-        let warning = stranded_warning(&fixture.versions, (&fixture.plan.home, &version), audience);
-        warning.map(|warning| warning.reason)
+        let (fixture, _version) = run((rules, "notes"), written);
+        StrandedFiles::of(&fixture.plan).warning(audience).map(|warning| warning.reason)
     };
     assert_eq!(reason("volume-/data", "data/rows ~/.cache/a", Audience::Operators), None);
     assert_eq!(reason("", "shop.db", Audience::Operators), None);
