@@ -9,7 +9,7 @@
 //! | [`report`] | prints the result |
 //! | [`walk`] | checks each entry |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
-//! | [`shortcut`] | chooses a signed state for that instance, if it cannot execute the whole log |
+//! | [`shortcut`] | finds signed states for that instance, if it cannot execute the whole log |
 //! | [`program`] | starts that instance, in each version that the log names |
 //! | [`differences`] | collects that instance's differences from the log, and their acceptances |
 //! | [`tiles`] | compares the Merkle tree with the published tiles |

@@ -18,7 +18,7 @@ use quorate_node::backup::Contents;
 use quorate_proof::{Entry, Policy, PolicyChain, Strict, Witnessed};
 use quorate_replica::Snapshot;
 use quorate_types::{
-    Digest, Exchange, Head, Index, LogItem, ReplicaId, Slot, StableCertificate, UnixMillis,
+    Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate, UnixMillis,
 };
 use std::{
     ops::Range,
@@ -200,12 +200,9 @@ impl DataFolder {
         }
     }
 
-    /// Returns the size of the newest head, and the entries below it that are not pruned. They are
-    /// not verified yet, and end before one that cannot be read.
-    pub(super) fn unverified_items(&self) -> Option<(u64, impl Iterator<Item = (Index, LogItem)>)> {
-        let size = self.reader.newest_certificate().ok()??.head.size;
-        let items = self.reader.items(Index(self.pruned())).ok()?.map_while(Result::ok);
-        Some((size, (self.pruned()..size).map(Index).zip(items)))
+    /// Returns the size of the newest head, which the audit verifies later.
+    pub(super) fn certified_size(&self) -> Option<u64> {
+        Some(self.reader.newest_certificate().ok()??.head.size)
     }
 
     /// Returns the first entry whose exchange is kept.

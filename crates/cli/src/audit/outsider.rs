@@ -67,7 +67,7 @@ impl Outsider<'_> {
         let owned = OwnedProgram::new(program, folder, start_timeout, secrets.lack());
 
         let beginning = match &state {
-            Some(file) => Beginning::SignedState { next: file.state.next, missing: None },
+            Some(file) => Beginning::SignedState { next: file.state.next, missing_from: None },
             None => Beginning::FirstVersion(first),
         };
         let rules = FreshInstance::call_rules(self.policies)?;

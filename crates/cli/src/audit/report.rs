@@ -119,7 +119,7 @@ impl AuditReport {
             not_re_executed: not_executed.as_ref().map(ToString::to_string),
             re_executed_by: summary.executed_by,
             accepted_differences: Some(summary.accepted_differences).filter(|count| *count > 0),
-            notes: [notes, summary.acceptances].concat(),
+            notes: [notes, summary.notes, summary.acceptances].concat(),
             elapsed_s: (elapsed.as_secs_f64() * 1000.0).round() / 1000.0,
         }
     }
@@ -176,15 +176,14 @@ fn describe(beginning: Beginning) -> String {
             "no entry names the first version, {version}; compare it with \
              `copy.rules.first_version` in the status of f + 1 gateways"
         ),
-        Beginning::SignedState { next, missing } => {
-            let cause = missing.map_or("the log is pruned".to_owned(), |version| {
-                format!("the version {version} is missing")
-            });
-            format!(
-                "{cause}, so the execution began at entry {next}, from a state that f + 1 members \
-                 have signed"
-            )
-        }
+        Beginning::SignedState { next, missing_from: None } => format!(
+            "the log is pruned, so the execution began at entry {next}, from a state that f + 1 \
+             members have signed"
+        ),
+        Beginning::SignedState { next, missing_from: Some(first) } => format!(
+            "the version of entry {first} is missing, so the execution skipped to entry {next}, and \
+             a state that f + 1 members have signed"
+        ),
     }
 }
 

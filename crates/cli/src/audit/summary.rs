@@ -30,6 +30,8 @@ pub(super) struct WalkSummary {
     pub(super) executed_through: Option<u64>,
     /// How many of its responses have a difference that a quorum of operators accepted.
     pub(super) accepted_differences: u64,
+    /// What it could not use of the audited folder.
+    pub(super) notes: Vec<String>,
     /// The operators' acceptances, as notes.
     pub(super) acceptances: Vec<String>,
 }
@@ -41,7 +43,7 @@ pub(crate) enum Beginning {
     /// The state before the entry `next`.
     SignedState {
         next: Index,
-        /// The version for lack of which earlier entries are skipped, unless they were pruned.
-        missing: Option<Digest>,
+        /// The first entry that was skipped for lack of its version. Otherwise the log is pruned.
+        missing_from: Option<Index>,
     },
 }

@@ -5,19 +5,23 @@ use super::{
     finding::{AuditResult, Finding},
     folder::DataFolder,
     program::{OwnedProgram, failed},
-    shortcut::Shortcut,
+    shortcut::Shortcuts,
     summary::{Beginning, WalkSummary},
 };
 use crate::{Console, Failure, arguments::parse_instance_url, files::load_config_for_log};
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config, MembershipConfig, PROGRAM_SERVICE};
-use quorate_host::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher};
+use quorate_host::{
+    CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher,
+    program::states::OpenState,
+};
 use quorate_proof::{ChainRules, Entry, PolicyChain, Successor};
 use quorate_replica::{
     Limits, deploy,
     difference::{Difference, Parts},
     differing_answer,
     execute::seed,
+    instance::FIRST_INDEX,
     was_called,
 };
 use quorate_types::{Call, Digest, Exchange, Index, UnixMillis};
@@ -50,6 +54,14 @@ pub(crate) struct FreshInstance {
     beginning: Option<Beginning>,
     /// Whether the audit fails unless the program executes everything from there.
     must_finish: bool,
+    shortcuts: Option<Shortcuts>,
+    /// The state at which it resumes after a missing version, and the entry that needed that.
+    resumption: Option<(OpenState, Index)>,
+    /// What had `ended` before it resumed.
+    skipped: Option<(Index, String)>,
+    /// Whether it has executed a request since it began or resumed.
+    has_executed: bool,
+    notes: Vec<String>,
 }
 
 impl FreshInstance {
@@ -107,23 +119,37 @@ impl FreshInstance {
         Ok(instance)
     }
 
-    /// Lets a replica's program begin at a signed state, if it cannot execute the folder's log from
-    /// its start. A restart would do the same.
-    pub(crate) fn skip_what_is_lost(
-        &mut self,
-        (log, folder): (&DataFolder, &Path),
-        console: &Console,
-    ) -> Result<(), Failure> {
-        let Some(OwnedProgram { program, .. }) = &mut self.owned else { return Ok(()) };
-        let Some(shortcut) = Shortcut::find(log, folder, program, &self.policies) else {
-            return Ok(());
-        };
-        match program.begin_at(&shortcut.state) {
-            Ok(()) => self.begin(shortcut.beginning()),
-            Err(problem) => {
-                let reason = format!("the signed state cannot be used: {}", problem.reason);
-                console.warning(problem.code, &reason);
-                Ok(())
+    /// Lets a replica's program use the folder's signed states, as a restart would: at once if the log
+    /// is pruned, and later if a version is missing.
+    pub(crate) async fn use_states_of(&mut self, log: &DataFolder, folder: &Path) {
+        if self.owned.is_none() {
+            return;
+        }
+        self.shortcuts = Shortcuts::of(log, folder, &self.policies);
+        let pruned = Index(log.pruned());
+        if pruned > FIRST_INDEX
+            && let Some(state) =
+                self.shortcuts.as_ref().and_then(|states| states.first_from(pruned))
+        {
+            self.skip_to(&state, None).await;
+        }
+    }
+
+    /// Continues from a state. If that fails, the instance stays where it could not go on.
+    async fn skip_to(&mut self, state: &OpenState, missing_from: Option<Index>) {
+        let Some(OwnedProgram { program, .. }) = &mut self.owned else { return };
+        self.instance.disconnect();
+        let next = state.state.next;
+        let begun = program.begin_at(state).await.map_err(failed);
+        match begun.and_then(|()| self.begin(Beginning::SignedState { next, missing_from })) {
+            Ok(()) => {
+                self.decided = None;
+                self.slot_time = None;
+                self.has_executed = false;
+                self.skipped = self.ended.take().or(self.skipped.take());
+            }
+            Err(Failure { message, .. }) => {
+                self.notes.push(format!("the state before entry {next} cannot be used: {message}"));
             }
         }
     }
@@ -177,6 +203,11 @@ impl FreshInstance {
             owned: None,
             beginning: None,
             must_finish: false,
+            shortcuts: None,
+            resumption: None,
+            skipped: None,
+            has_executed: false,
+            notes: Vec::new(),
         }
     }
 
@@ -207,12 +238,23 @@ impl FreshInstance {
             let message = format!("the execution has stopped at entry {index}, which {reason}");
             return Err(Failure::failed("audit-incomplete", message).into());
         }
-        summary.beginning = self.beginning;
-        summary.executed_by = Some(match &self.ended {
+        summary.notes.clone_from(&self.notes);
+        let is_at_state = matches!(self.beginning, Some(Beginning::SignedState { .. }));
+        let mut ended = &self.ended;
+        if is_at_state && !self.has_executed && !self.must_finish {
+            // A state that no executed request follows shows nothing.
+            if self.skipped.is_none() {
+                return Ok(());
+            }
+            ended = &self.skipped;
+        } else {
+            summary.beginning = self.beginning;
+        }
+        summary.executed_by = Some(match ended {
             Some((index, reason)) => format!("{}, up to entry {index}, which {reason}", self.url),
             None => self.url.clone(),
         });
-        summary.executed_through = self.ended.as_ref().map(|(index, _)| index.0.saturating_sub(1));
+        summary.executed_through = ended.as_ref().map(|(index, _)| index.0.saturating_sub(1));
         summary.accepted_differences = self.differences.accepted;
         Ok(())
     }
@@ -262,6 +304,10 @@ impl FreshInstance {
 
     /// Precedes every entry. If a slot has ended, it follows that slot's deployment or checkpoint.
     pub(super) async fn begin_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
+        let is_reached = |(state, _from): &mut (OpenState, Index)| state.state.next == entry.index;
+        if let Some((state, from)) = self.resumption.take_if(is_reached) {
+            self.skip_to(&state, Some(from)).await;
+        }
         if entry.index < self.first_entry() {
             return Ok(());
         }
@@ -316,8 +362,12 @@ impl FreshInstance {
         if batch.as_ref().is_none_or(|batch| batch.next_call().is_some()) {
             if let Some(version) = &self.missing {
                 self.ended = Some((entry.index, format!("needs the missing version {version}")));
+                let states = self.shortcuts.as_ref();
+                let state = states.and_then(|states| states.first_from(entry.index.next()));
+                self.resumption = state.map(|state| (state, entry.index));
                 return Ok(None);
             }
+            self.has_executed = true;
             if let Some(owned) = &mut self.owned
                 && let Some(endpoint) = owned.start().await?
             {

@@ -202,7 +202,7 @@ impl Audit {
         if self.secret.is_none()
             && let (Replayer::Instance(instance), LogSource::Folder(log)) = (&mut replayer, &source)
         {
-            instance.skip_what_is_lost((log, path), console)?;
+            instance.use_states_of(log, path).await;
         }
         let result = audit(&policies, &mut source, scope, services, replayer, console).await;
         if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {

@@ -94,19 +94,11 @@ impl ReplayProgram {
         self.deploy(self.start.version)
     }
 
-    /// Whether this version can be taken from one of those stores.
-    pub fn can_get(&self, version: &Digest) -> bool {
-        let mut stores = self.sources.iter().flatten().chain([&self.versions]);
-        stores.any(|store| store.is_complete(version))
-    }
-
-    /// Returns the version that the next start runs.
-    pub fn version(&self) -> Digest {
-        self.start.version
-    }
-
-    /// Begins from a state instead of genesis. The program must not have started.
-    pub fn begin_at(&mut self, state: &OpenState) -> Result<(), InstanceProblem> {
+    /// Continues from a later state. After an error, the program must execute nothing more.
+    pub async fn begin_at(&mut self, state: &OpenState) -> Result<(), InstanceProblem> {
+        if let Some(mut process) = self.process.take() {
+            process.stop().await;
+        }
         self.versions.install_open(state).map_err(problem)?;
         if let Some(last) = self.versions.last_switch() {
             self.deploy(last.running)?;

@@ -103,8 +103,13 @@ fn an_audit_executes_every_version_and_says_where_one_is_missing() {
 }
 
 #[test]
-fn an_audit_that_lacks_an_earlier_version_begins_at_a_signed_state() {
+fn an_audit_that_lacks_an_earlier_version_skips_only_that_one() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
+    // The first request reads this file, which belongs to the machine.
+    fs::create_dir(fixture.user.path("machine")).unwrap();
+    let form = fixture.user.write("machine/form", "first {}");
+    fixture.deploy(&format!("cat {form} >form; {}", fixture.line)).exits(0);
+    assert_eq!(fixture.count(0).exits(0).stdout, "first 1");
     let mut versions = Vec::new();
     for form in ["{} second", "{} third"] {
         fixture.user.write("app/form", form);
@@ -121,8 +126,11 @@ fn an_audit_that_lacks_an_earlier_version_begins_at_a_signed_state() {
         let report = fixture.user.line(audit).exits(0).stdout;
         report.contains(&format!("re-executed from entry {next} "))
             && report.contains("all answers equal")
-            && report.contains(&format!("the version {second} is missing"))
+            && report.contains("is missing, so the execution skipped")
     });
+    // The entries before the missing version are still executed.
+    fixture.user.write("machine/form", "other {}");
+    fixture.user.line(audit).fails(3, "audit-upstream-differs");
 }
 
 #[test]
