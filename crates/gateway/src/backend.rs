@@ -212,7 +212,8 @@ pub struct NewVersion {
     /// the copy must have, or empty for the first operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub again: Option<String>,
-    /// The files and folders that may go or be hidden, although the program seems to use them as data.
+    /// The files and folders that may go or be hidden, although the program seems to use them as
+    /// data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub discard: Vec<String>,
     /// The first lines of `run` under which other members run the program. They only help to find

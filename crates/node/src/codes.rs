@@ -562,9 +562,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          long. If the program keeps all its state in files, use `--checkpoint-entries N` with \
          `quorate init` or `quorate deploy`. `quorate doctor determinism` tests that.";
     "erase-stuck":
-        "A request is past `log.erase_after_days`, but may still be in the write-ahead log or an old \
-         snapshot, although the replica has ordered all its probes. Look in its log for a snapshot \
-         that was not saved. It tries again after 12 hours, or after a restart.";
+        "A request is past `log.erase_after_days`, but may still be in the write-ahead log or an \
+         old snapshot, although the replica has ordered all its probes. Look in its log for a \
+         snapshot that was not saved. It tries again after 12 hours, or after a restart.";
     "log-kept":
         "The log exceeds `log.keep_days` or `log.keep_bytes`, because retries, lagging replicas or \
          a restart may still need it. This is no fault. If requests must be gone by a deadline, \

@@ -181,8 +181,8 @@ fn describe(beginning: Beginning) -> String {
              members have signed"
         ),
         Beginning::SignedState { next, missing_from: Some(first) } => format!(
-            "the version of entry {first} is missing, so the execution skipped to entry {next}, and \
-             a state that f + 1 members have signed"
+            "the version of entry {first} is missing, so the execution skipped to entry {next}, \
+             and a state that f + 1 members have signed"
         ),
     }
 }

@@ -119,8 +119,8 @@ impl FreshInstance {
         Ok(instance)
     }
 
-    /// Lets a replica's program use the folder's signed states, as a restart would: at once if the log
-    /// is pruned, and later if a version is missing.
+    /// Lets a replica's program use the folder's signed states, as a restart would: at once if the
+    /// log is pruned, and later if a version is missing.
     pub(crate) async fn use_states_of(&mut self, log: &DataFolder, folder: &Path) {
         if self.owned.is_none() {
             return;

@@ -65,7 +65,8 @@ pub(crate) struct Audit {
     upstream: Option<String>,
     /// A replica's quorate.toml, for its `[limits]` and public URLs. Without --upstream, the audit
     /// also starts a fresh instance of that replica's program to execute all requests again, or
-    /// those after a folder's signed state if its log is pruned or a version is missing. A sequencer's backup needs that sequencer's quorate.toml
+    /// those after a folder's signed state if its log is pruned or a version is missing. A
+    /// sequencer's backup needs that sequencer's quorate.toml
     #[arg(long, value_name = "FILE", conflicts_with = "service")]
     config: Option<PathBuf>,
     /// For a program's backup: copies of each common.key of a member. The audit then executes the

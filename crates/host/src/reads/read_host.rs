@@ -103,7 +103,7 @@ impl ReadHost {
     pub fn remove_files(first: &ProgramPlan) {
         let path = read_home(first);
         if let Err(error) = remove_written(&path) {
-            warn!(?path, %error, code = "program-files", "the read instance's files were not deleted");
+            warn!(?path, %error, code = "program-files", "a read instance's files remain");
         }
     }
 

@@ -132,8 +132,8 @@ impl InstanceMetrics {
         })
     }
 
-    /// Returns whether the program will not serve without help, as far as that is known. One that is
-    /// starting or replaying still may.
+    /// Returns whether the program will not serve without help, as far as that is known. One that
+    /// is starting or replaying still may.
     pub fn is_broken(&self) -> bool {
         let published = locked(&self.published);
         published.findings.is_some() || published.problem.is_some() && published.prevents_serving

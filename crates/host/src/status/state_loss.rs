@@ -158,8 +158,8 @@ impl StateLoss {
             || self.code() == AgreedError::NoSecretYet.code()
     }
 
-    /// Returns whether the program does not get as far as a request. Other losses end by themselves,
-    /// or follow from the request at hand.
+    /// Returns whether the program does not get as far as a request. Other losses end by
+    /// themselves, or follow from the request at hand.
     pub(crate) fn prevents_serving(&self) -> bool {
         matches!(
             self,

@@ -54,7 +54,9 @@ mod tests {
     fn the_rules_of_most_members_come_first_and_unknown_or_long_ones_are_left_out() {
         let status = |rule: &str| {
             let replace = ["--volatile-field x-served-by"];
-            let rules = json!({ "agree": [rule], "checkpoint_entries": 50, "replace": replace, "warnings": [] });
+            let rules = json!({
+                "agree": [rule], "checkpoint_entries": 50, "replace": replace, "warnings": [],
+            });
             serde_json::from_value(rules).unwrap()
         };
         let long = format!("root-{}", "a".repeat(NewVersion::HINT_BYTES_MAX));

@@ -26,7 +26,8 @@ pub(super) struct Proposal<'a> {
 #[derive(Default)]
 struct Staging {
     reached: Vec<Endpoint>,
-    /// Those that lacked the version. They may be past it by now, and would accept a rollback to it.
+    /// Those that lacked the version. They may be past it by now, and would accept a rollback to
+    /// it.
     supplied: Vec<Endpoint>,
     last: Option<StagedVersion>,
     is_change: bool,
@@ -64,8 +65,8 @@ impl Proposal<'_> {
         if staged.is_running && !staged.is_new && !staged.withdraws {
             rules::check_none_pending(&reached, &staged.version).await?;
         }
-        // One organisation cannot know whether the others already form a quorum, and any operator may
-        // correct the readiness settings of a deployed version.
+        // One organisation cannot know whether the others already form a quorum, and any operator
+        // may correct the readiness settings of a deployed version.
         let may_repeat = self.target.keys.is_some()
             || request.again.is_some()
             || request.ready_output.is_some()
@@ -99,7 +100,8 @@ impl Proposal<'_> {
             };
             match sent {
                 Ok(staged) => {
-                    // The copy may run before the last replica is asked, which must not make another.
+                    // The copy may run before the last replica is asked, which must not make
+                    // another.
                     if let Some(again) = &mut request.again {
                         again.clone_from(&staged.version);
                     }
@@ -199,8 +201,8 @@ fn dropped_start_warning(start: UnusedStart) -> Option<&'static str> {
              start; one ordered request before the switch would keep that",
         ),
         UnusedStart::Failed => Some(
-            "the running version does not serve; unless it has executed a request, its start leaves \
-             no trace, and the new one finds the files as they were before it",
+            "the running version does not serve; unless it has executed a request, its start \
+             leaves no trace, and the new one finds the files as they were before it",
         ),
         UnusedStart::Unchecked => Some(
             "the running version has executed no request, so --unchecked undoes what it did at its \

@@ -31,7 +31,8 @@ pub struct DroppedFiles {
     pub removed: RemovedFiles,
     /// The shipped files and folders that the program seems to use as data.
     pub shipped: DataPaths,
-    /// The written files that the new version's image cannot reach. Those of `HOME` begin with `~/`.
+    /// The written files that the new version's image cannot reach. Those of `HOME` begin with
+    /// `~/`.
     pub stranded: DataPaths,
     /// The volumes of that image.
     pub volumes: BTreeSet<String>,

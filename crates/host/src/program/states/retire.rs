@@ -106,8 +106,8 @@ impl KeptStates {
         self.replace_spare(&retired)
     }
 
-    /// Removes the states before an entry, which the log can no longer continue, and a spare that is
-    /// as old. They may hold rows that the program has deleted since.
+    /// Removes the states before an entry, which the log can no longer continue, and a spare that
+    /// is as old. They may hold rows that the program has deleted since.
     pub fn erase_before(&self, entry: Index) -> Result<(), FilesError> {
         // The spare may be older than every state.
         self.erase_spare(entry)?;

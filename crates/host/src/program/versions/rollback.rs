@@ -18,8 +18,8 @@ enum Parts {
 }
 
 impl ProgramVersions {
-    /// Whether the stored version `new` undoes the change from `served` to `running`. Returns `None`
-    /// if that cannot be told, because `served` is missing.
+    /// Whether the stored version `new` undoes the change from `served` to `running`. Returns
+    /// `None` if that cannot be told, because `served` is missing.
     pub fn goes_back(
         &self,
         new: &Digest,

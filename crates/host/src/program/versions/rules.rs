@@ -37,7 +37,8 @@ impl ProgramVersions {
         self.add_with_hints(command, files, decided, &Hints::default())
     }
 
-    /// Like [`Self::add_deployed`], and also looks for a missing version with the help of other members.
+    /// Like [`Self::add_deployed`], and also looks for a missing version with the help of other
+    /// members.
     pub fn add_with_hints(
         &self,
         command: &str,

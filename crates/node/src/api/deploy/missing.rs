@@ -51,7 +51,8 @@ fn check_member(
     }
     let detail = format!(
         "this replica lacks a deployed version, so it {}; no vote was cast. To vote for a new \
-         version instead, repeat this once more than f others have accepted that very hash, or pass --unchecked",
+         version instead, repeat this once more than f others have accepted that very hash, or \
+         pass --unchecked",
         takes_only_missing(version, Some(missing))
     );
     Err(Refusal::new(409, DEPLOY_MISSING, detail))

@@ -101,7 +101,8 @@ impl<'a> RunningStart<'a> {
         judge_probe(is_executed, self.instance.is_broken())
     }
 
-    /// Whether the next version finds this replica's newest kept state, if this becomes of the start.
+    /// Whether the next version finds this replica's newest kept state, if this becomes of the
+    /// start.
     pub(super) fn is_undone(&self, start: Option<UnusedStart>) -> bool {
         // With layer 2, an instance that is out of step may have had calls before.
         let is_certain = !self.has_layer2() || self.is_in_step();
@@ -202,7 +203,8 @@ impl<'a> RunningStart<'a> {
         Ok(self.has_served())
     }
 
-    /// Lets a healthy instance execute an entry, so that its files show the running version's start.
+    /// Lets a healthy instance execute an entry, so that its files show the running version's
+    /// start.
     async fn wait_until_passed(&self, entry: Index) {
         let has_passed = || match self.instance.state() {
             InstanceState::InStep { next } | InstanceState::Restoring { next } if next > entry => {

@@ -97,8 +97,8 @@ impl StrandedFiles {
             let more = if self.0.len() > NAMED_MAX { ", .." } else { "" };
             reason += &format!(": {}{more}", named.join(", "));
         }
-        reason += "; the image does not see them, but every checkpoint and backup keeps them, beyond \
-                   any erasure; deploy a version that moves or deletes them";
+        reason += "; the image does not see them, but every checkpoint and backup keeps them, \
+                   beyond any erasure; deploy a version that moves or deletes them";
         Some(ProgramWarning { code: "program-stranded-files".to_owned(), reason })
     }
 }
