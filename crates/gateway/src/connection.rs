@@ -1,11 +1,12 @@
 //! Serves one connection, and holds the state that its requests share.
 
 use crate::{
-    date,
-    guard::{GuardedSocket, PendingRefusal},
+    codes, date,
+    guard::{Departure, GuardedSocket, PendingRefusal},
     limits::{HEADER_LINES_MAX, Limits, ROUTER_LINES, transfer_time},
     quota::{BodyPermit, ConnectionPermit, RequestPermit},
     tls::Tls,
+    waits::WaitPermit,
 };
 use axum::body::Body;
 use bytes::Bytes;
@@ -58,6 +59,7 @@ pub(crate) struct Connection {
     unsent: UnsentResponses,
     /// The bytes that the client has accepted since the watchdog's last check.
     bytes_written: Arc<AtomicUsize>,
+    departure: Arc<Departure>,
 }
 
 impl Connection {
@@ -70,6 +72,7 @@ impl Connection {
             requests_open: AtomicUsize::new(0),
             unsent: UnsentResponses::default(),
             bytes_written: Arc::default(),
+            departure: Arc::default(),
         }
     }
 
@@ -82,7 +85,7 @@ impl Connection {
         let permit = self.permit.start_request(&self.limits)?;
         self.requests_started.fetch_add(1, Relaxed);
         self.requests_open.fetch_add(1, Relaxed);
-        Ok(InFlightRequest { connection: self.clone(), permit, generation: None })
+        Ok(InFlightRequest { connection: self.clone(), permit, wait: None, generation: None })
     }
 }
 
@@ -91,6 +94,8 @@ impl Connection {
 pub(crate) struct InFlightRequest {
     connection: Arc<Connection>,
     pub(crate) permit: RequestPermit,
+    /// Counts the request instead, from the beginning of its wait on.
+    wait: Option<WaitPermit>,
     generation: Option<usize>,
 }
 
@@ -98,6 +103,23 @@ impl InFlightRequest {
     /// Returns an empty permit for the request's body.
     pub(crate) fn body_permit(&self) -> BodyPermit {
         self.permit.body_permit()
+    }
+
+    /// Waits for an event, or until the client has left. From now on the request takes no room from
+    /// others, although it keeps its connection open.
+    pub(crate) async fn wait_for(
+        &mut self,
+        event: impl Future<Output = ()>,
+    ) -> Result<(), Refusal> {
+        let Connection { permit, limits, departure, .. } = &*self.connection;
+        let wait = self.wait.insert(permit.start_wait(&mut self.permit, limits));
+        tokio::select! {
+            biased;
+            () = event => Ok(()),
+            // A client that has only closed its own direction still reads the response.
+            () = departure.wait() => Ok(()),
+            () = wait.displaced() => Err(codes::GATEWAY_BUSY.refusal("too many requests wait")),
+        }
     }
 
     /// Keeps the request in progress until the returned bytes are dropped. In HTTP/2, that happens
@@ -220,7 +242,8 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
 ) {
     let limits = connection.limits.clone();
     let (refusal, written) = (connection.pending_refusal.clone(), connection.bytes_written.clone());
-    let guard = GuardedSocket::new(socket, limits.clone(), refusal, written);
+    let guard =
+        GuardedSocket::new(socket, limits.clone(), refusal, written, connection.departure.clone());
     let shared = connection.clone();
     let service = service_fn(move |request| {
         let (responder, connection) = (responder.clone(), shared.clone());

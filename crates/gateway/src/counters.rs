@@ -42,6 +42,11 @@ impl Counters {
         self.0.quota.in_flight()
     }
 
+    /// Returns the number of requests that wait for a larger head. They are not in progress.
+    pub fn waits(&self) -> usize {
+        self.0.quota.waits()
+    }
+
     /// Appends all counters in the Prometheus text format.
     pub fn write_metrics(&self, out: &mut String) {
         self.write_metrics_with_prefix("quorate_gateway", out);
@@ -54,6 +59,7 @@ impl Counters {
         for (name, kind, help, value) in [
             ("connections", Kind::Gauge, "Open connections.", self.connections() as u64),
             ("in_flight", Kind::Gauge, "Requests in progress.", self.in_flight() as u64),
+            ("waits", Kind::Gauge, "Requests that wait for a larger head.", self.waits() as u64),
             ("requests_total", Kind::Counter, "Requests received.", requests),
             ("proven_total", Kind::Counter, "Responses sent with a proof.", proven),
             (

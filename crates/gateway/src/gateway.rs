@@ -5,6 +5,7 @@ use crate::{
     backend::{Backend, ResourceBody, TimedResponse, Timing},
     codes,
     config::{ConfigError, GatewayConfig},
+    connection::BoxFuture,
     deadline::wait_for_response,
     frontend::Permits,
     limits::HOPS,
@@ -40,6 +41,24 @@ impl<B: Backend> Gateway<B> {
 }
 
 impl<B: Backend> Handler for ReplicaHandler<B> {
+    fn awaited<'a>(
+        &'a self,
+        call: Call<'a>,
+        path: &str,
+    ) -> Result<Option<BoxFuture<'a, ()>>, Refusal> {
+        if !matches!(Page::parse(path)?, Page::Resource(Resource::Checkpoint)) {
+            return Ok(None);
+        }
+        well_known::check_method(call.head)?;
+        let Some(size) = well_known::awaited_size(call.head.uri.query())? else { return Ok(None) };
+        Ok(Some(Box::pin(async move {
+            tokio::select! {
+                _ = timeout(HEAD_WAIT_MAX, self.backend.wait_for_head(size)) => {}
+                _ = call.stopping.wait() => {}
+            }
+        })))
+    }
+
     async fn page(&self, call: Call<'_>, path: &str) -> Result<Reply, Refusal> {
         let page = Page::parse(path)?;
         well_known::check_method(call.head)?;
@@ -53,14 +72,6 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
                         GroupId::parse(name)
                             .ok_or_else(|| codes::NOT_FOUND.refusal("there is no such group"))?,
                     );
-                }
-                if resource == Resource::Checkpoint
-                    && let Some(size) = well_known::awaited_size(call.head.uri.query())?
-                {
-                    tokio::select! {
-                        _ = timeout(HEAD_WAIT_MAX, self.backend.wait_for_head(size)) => {}
-                        _ = call.stopping.wait() => {}
-                    }
                 }
                 let fetched = timeout(call.limits.certify_timeout(), self.backend.fetch(resource));
                 let silent = |_| codes::NOT_READY.refusal("the replica does not respond");

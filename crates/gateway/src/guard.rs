@@ -18,13 +18,14 @@ use std::{
     pin::{Pin, pin},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
     time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
+    sync::SetOnce,
     time::{Instant, Sleep},
 };
 
@@ -64,6 +65,22 @@ impl PendingRefusal {
     }
 }
 
+/// Tells a request that only waits that its HTTP/1 client has left. hyper itself does not read
+/// while a response is due, because clients may close their own direction first.
+#[derive(Debug, Default)]
+pub(crate) struct Departure {
+    is_awaited: AtomicBool,
+    has_left: SetOnce<()>,
+}
+
+impl Departure {
+    /// Returns once the client has closed the connection, or its own direction.
+    pub(crate) async fn wait(&self) {
+        self.is_awaited.store(true, Relaxed);
+        self.has_left.wait().await;
+    }
+}
+
 /// A socket that enforces HTTP/1 framing and timeouts.
 pub(crate) struct GuardedSocket<S> {
     socket: S,
@@ -71,6 +88,7 @@ pub(crate) struct GuardedSocket<S> {
     pending_refusal: PendingRefusal,
     /// The number of bytes that the client has accepted.
     bytes_written: Arc<AtomicUsize>,
+    departure: Arc<Departure>,
     /// The bytes read from the socket. hyper may read the first `released` of them.
     buffer: BytesMut,
     released: usize,
@@ -111,12 +129,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         limits: Arc<Limits>,
         pending_refusal: PendingRefusal,
         bytes_written: Arc<AtomicUsize>,
+        departure: Arc<Departure>,
     ) -> Self {
         Self {
             socket,
             limits,
             pending_refusal,
             bytes_written,
+            departure,
             buffer: BytesMut::new(),
             released: 0,
             stage: Stage::DetectVersion,
@@ -238,12 +258,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         Poll::Ready(Ok(()))
     }
 
+    /// Reads ahead while a request waits, to see the connection's end. Once a further request has
+    /// begun, it reads no more.
+    fn watch_departure(&mut self, cx: &mut Context<'_>) {
+        let is_between_requests = matches!(self.stage, Stage::Head(_)) && self.buffer.is_empty();
+        if !is_between_requests || !self.departure.is_awaited.load(Relaxed) {
+            return;
+        }
+        self.buffer.reserve(READ_HEAD_BYTES);
+        match pin!(self.socket.read_buf(&mut self.buffer)).poll(cx) {
+            Poll::Ready(Ok(0) | Err(_)) => {
+                self.stage = Stage::Ended;
+                let _ = self.departure.has_left.set(());
+            }
+            Poll::Ready(Ok(_)) | Poll::Pending => {}
+        }
+    }
+
     /// Writes, and fails if the client accepts no byte within the write timeout.
     fn poll_write_with_timeout(
         &mut self,
         cx: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
+        // The response ends any wait, and hyper reads the next request itself.
+        self.departure.is_awaited.store(false, Relaxed);
         if let Poll::Ready(written) = write(Pin::new(&mut self.socket), cx) {
             self.write_timer.stop_unless(None);
             self.bytes_written.fetch_add(*written.as_ref().unwrap_or(&0), Relaxed);
@@ -304,7 +343,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for GuardedSocket<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().socket).poll_flush(cx)
+        let this = self.get_mut();
+        // hyper flushes each time that it has polled the response.
+        this.watch_departure(cx);
+        Pin::new(&mut this.socket).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -66,6 +66,7 @@ mod server;
 pub mod status;
 pub mod tls;
 mod ui;
+mod waits;
 mod well_known;
 
 pub use admission::CLIENT_HOST;

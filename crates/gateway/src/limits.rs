@@ -50,7 +50,8 @@ pub struct Limits {
     /// How long open requests may continue after a shutdown begins.
     pub shutdown_grace_ms: u64,
     /// The maximum number of open connections. A further one replaces one of the address that has
-    /// the most, or gets 503 if its own address has about as many.
+    /// the most, or gets 503 if its own address has about as many. Half as many requests may wait
+    /// for a larger head, and those do not count as in progress.
     pub connections_max: usize,
     /// The maximum number of requests in progress (503).
     pub in_flight_max: usize,
@@ -93,6 +94,12 @@ impl Limits {
     /// Returns the part of a limit that requests for other groups may use.
     pub fn forwarded_share(limit: usize) -> usize {
         limit - limit / 4
+    }
+
+    /// Returns how many requests may wait for a larger head. Other requests keep half of the
+    /// connections.
+    pub(crate) fn waits_max(&self) -> usize {
+        (self.connections_max / 2).max(1)
     }
 
     /// Returns [`Self::header_timeout_ms`] as a duration.

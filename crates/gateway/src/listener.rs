@@ -33,6 +33,15 @@ pub(crate) trait Handler: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns the event for which the page at `path` waits first, if there is one.
+    fn awaited<'a>(
+        &'a self,
+        _call: Call<'a>,
+        _path: &str,
+    ) -> Result<Option<BoxFuture<'a, ()>>, Refusal> {
+        Ok(None)
+    }
+
     /// Returns the page at `path` under `/.well-known/quorate/`.
     fn page(
         &self,
@@ -134,12 +143,15 @@ impl<H: Handler> Listener<H> {
         if let Some(reply) = frontend.check_head(connection, head)? {
             return Ok((reply, None));
         }
-        let in_flight = connection.start_request()?;
+        let mut in_flight = connection.start_request()?;
         let origin = head.headers.get(ORIGIN);
         let call =
             Call { head, origin, writer: &frontend.writer, limits: &frontend.limits, stopping };
         handler.check(call)?;
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
+            if let Some(event) = handler.awaited(call, path)? {
+                in_flight.wait_for(event).await?;
+            }
             return Ok((handler.page(call, path).await?, Some(in_flight)));
         }
         let mut body_permit = in_flight.body_permit();

@@ -2,7 +2,11 @@
 //!
 //! Dropping a permit releases its quota, so no code path can forget to release it.
 
-use crate::{codes, limits::Limits};
+use crate::{
+    codes,
+    limits::Limits,
+    waits::{WaitPermit, Waits},
+};
 use quorate_types::Refusal;
 use std::{
     collections::HashMap,
@@ -22,6 +26,7 @@ pub(crate) struct Quota {
     /// Responses are counted apart, so that slow downloads block no upload.
     response_bytes: AtomicUsize,
     clients: Mutex<HashMap<IpAddr, Client>>,
+    waits: Waits,
 }
 
 /// The counts for one client address.
@@ -59,6 +64,10 @@ impl Quota {
         self.in_flight.load(Relaxed)
     }
 
+    pub(crate) fn waits(&self) -> usize {
+        self.waits.count()
+    }
+
     fn clients(&self) -> MutexGuard<'_, HashMap<IpAddr, Client>> {
         // The map is consistent between any two statements, so a poisoned lock is harmless.
         quorate_system::locked(&self.clients)
@@ -89,7 +98,14 @@ impl ConnectionPermit {
             quota: self.quota.clone(),
             client: self.in_flight.clone(),
             response_bytes: 0,
+            is_counted: true,
         })
+    }
+
+    /// Counts a request as waiting instead of in progress.
+    pub(crate) fn start_wait(&self, request: &mut RequestPermit, limits: &Limits) -> WaitPermit {
+        request.stop_counting();
+        self.quota.waits.begin(self.address, limits.waits_max())
     }
 }
 
@@ -112,9 +128,17 @@ pub(crate) struct RequestPermit {
     quota: Arc<Quota>,
     client: Arc<AtomicUsize>,
     response_bytes: usize,
+    is_counted: bool,
 }
 
 impl RequestPermit {
+    fn stop_counting(&mut self) {
+        if std::mem::take(&mut self.is_counted) {
+            self.quota.in_flight.fetch_sub(1, Relaxed);
+            self.client.fetch_sub(1, Relaxed);
+        }
+    }
+
     /// Counts a response's bytes until they are sent. A small one fits into the socket's buffer.
     pub(crate) fn charge_response(&mut self, bytes: usize, limits: &Limits) -> Result<(), Refusal> {
         let max = limits.in_flight_body_bytes_max;
@@ -155,8 +179,7 @@ impl RequestPermit {
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        self.quota.in_flight.fetch_sub(1, Relaxed);
-        self.client.fetch_sub(1, Relaxed);
+        self.stop_counting();
         self.quota.response_bytes.fetch_sub(self.response_bytes, Relaxed);
     }
 }

@@ -132,11 +132,11 @@ async fn only_the_exact_prefix_is_reserved() {
 }
 
 #[tokio::test]
-async fn a_wait_for_a_larger_head_counts_as_in_progress_until_the_log_grows() {
+async fn a_wait_for_a_larger_head_lasts_until_the_log_grows() {
     let gateway = TestGateway::start().await;
     let mut waiting = Client::connect(gateway.address).await;
     waiting.write(request("GET", "log/checkpoint?x&after=1")).await;
-    while gateway.counters.in_flight() < 1 {
+    while gateway.counters.waits() < 1 {
         tokio::task::yield_now().await;
     }
     let write = format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: 0\r\n\r\n");
@@ -157,9 +157,65 @@ async fn a_wait_for_a_larger_head_ends_when_the_gateway_stops() {
     let gateway = TestGateway::start().await;
     let mut waiting = Client::connect(gateway.address).await;
     waiting.write(request("GET", "log/checkpoint?after=99")).await;
-    while gateway.counters.in_flight() < 1 {
+    while gateway.counters.waits() < 1 {
         tokio::task::yield_now().await;
     }
     drop(gateway.stop);
     assert_eq!(waiting.read("GET").await.status, 200);
+}
+
+async fn start_waiting(gateway: &TestGateway, waits: usize) -> Client {
+    let mut waiting = Client::connect(gateway.address).await;
+    waiting.write(request("GET", "log/checkpoint?after=99")).await;
+    while gateway.counters.waits() < waits {
+        tokio::task::yield_now().await;
+    }
+    waiting
+}
+
+#[tokio::test]
+async fn waits_take_no_room_from_writes_and_the_oldest_one_yields_at_their_own_limit() {
+    let gateway = TestGateway::with(|config| {
+        config.limits.connections_max = 6;
+        config.limits.in_flight_max = 1;
+    })
+    .await;
+    let mut waiting = Vec::new();
+    for waits in [1, 2, 3, 3] {
+        waiting.push(start_waiting(&gateway, waits).await);
+    }
+    let displaced = waiting[0].read("GET").await;
+    assert_eq!(problem(&displaced), (503, "gateway-busy".to_owned()));
+    assert!(header(&displaced, "retry-after").is_some());
+
+    let write = format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: 0\r\n\r\n");
+    let (_, written) = round_trip(gateway.address, &write).await;
+    assert!(header(&written, "quorate-index").is_some());
+    assert_eq!(gateway.counters.waits(), 3);
+}
+
+#[tokio::test]
+async fn a_wait_ends_when_its_client_leaves_and_a_request_behind_it_is_not_lost() {
+    let gateway = TestGateway::start().await;
+    drop(start_waiting(&gateway, 1).await);
+    let has_ended = async {
+        while gateway.counters.waits() + gateway.counters.connections() > 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    // A wait also ends by itself, but only after 25 s.
+    tokio::time::timeout(std::time::Duration::from_secs(20), has_ended).await.unwrap();
+
+    let mut pipelining = Client::connect(gateway.address).await;
+    pipelining.write(request("GET", "log/checkpoint?after=1")).await;
+    while gateway.counters.waits() < 1 {
+        tokio::task::yield_now().await;
+    }
+    pipelining.write(request("GET", "readyz")).await;
+    let write = format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: 0\r\n\r\n");
+    for _ in 0..2 {
+        round_trip(gateway.address, &write).await;
+    }
+    assert_eq!(pipelining.read("GET").await.status, 200);
+    assert_eq!(pipelining.read("GET").await.body, "ready\n");
 }
