@@ -137,6 +137,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "Each replica needs its own instance of an external service, but all replicas were given \
          the same one. Write {i} for the replica's number, for example `--service \
          'http://127.0.0.1:900{i}'`.";
+    "link-no-bbr":
+        "Replicas ask for the congestion control BBR on their links, because the usual CUBIC \
+         leaves a long or lossy link idle. This kernel lacks BBR, or reserves it for root. Between \
+         distant members, large requests may then time out. Load the module `tcp_bbr`, add `bbr` \
+         to the sysctl net.ipv4.tcp_allowed_congestion_control, and restart the replica.";
     "deploy-missing":
         "The replicas agreed on a new version of the service's program, but this replica or \
          sequencer lacks it, so its instance answers nothing. Repeat the others' `quorate deploy` \

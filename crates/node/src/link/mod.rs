@@ -29,6 +29,8 @@ mod accept;
 pub(crate) mod addresses;
 mod blocked;
 mod bulk;
+#[cfg(target_os = "linux")]
+mod congestion;
 mod connect;
 mod directions;
 pub(crate) mod duplex;
@@ -426,6 +428,8 @@ async fn dial_timed(
     // Frames should wait in the send queue, which drops repeats, and not in the kernel.
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(&stream).set_tcp_notsent_lowat(32 << 10)?;
+    #[cfg(target_os = "linux")]
+    congestion::ask_for_bbr(&stream);
     let too_slow = |_| io::Error::new(io::ErrorKind::TimedOut, "no handshake in time");
     timeout(HANDSHAKE_TIMEOUT, connector.connect(stream)).await.map_err(too_slow)?
 }
