@@ -49,23 +49,27 @@ pub(crate) struct ClockWatch {
     /// The secret behind the probes' salts. Its signatures never leave this replica.
     signer: VoteSigner,
     run: Option<Run>,
-    probe_path: String,
+    probe_path: Option<String>,
     /// The first salt of the last probes, and the moment at which they were made.
     probe: Option<(Salt, Moment)>,
+    /// When they were made. A view change leaves this alone, because views may change all the time.
+    probed_at: Option<Time>,
+    /// Those probes, which may still wait to be ordered.
+    last_probes: Vec<Arc<Request>>,
     is_probe_due: bool,
     finding: Option<Finding>,
 }
 
 impl ClockWatch {
     pub(crate) fn new(config: &Config, signer: VoteSigner) -> Self {
-        let (skew_max, probe_path) =
-            (config.limits.clock_skew_max, config.clock_probe_path.clone());
         Self {
-            skew_max,
+            skew_max: config.limits.clock_skew_max,
             signer,
-            probe_path,
+            probe_path: config.clock_probe_path.clone(),
             run: None,
             probe: None,
+            probed_at: None,
+            last_probes: Vec::new(),
             is_probe_due: false,
             finding: None,
         }
@@ -103,8 +107,7 @@ impl ClockWatch {
                 self.conclude(made, batch.time.min(made.clock));
             }
         } else {
-            let has_paused =
-                self.probe.is_none_or(|(_, made)| at.now.since(made.now) >= PROBE_PAUSE);
+            let has_paused = self.probed_at.is_none_or(|made| at.now.since(made) >= PROBE_PAUSE);
             self.is_probe_due = is_long && has_lasted && has_paused;
         }
     }
@@ -115,17 +118,27 @@ impl ClockWatch {
         self.finding = is_certain.then_some(Finding { ahead_ms, at });
     }
 
-    /// Returns two requests to order, if they are due.
-    pub(crate) fn take_probes(&mut self, at: Moment, nonce: &Digest) -> Option<[Arc<Request>; 2]> {
-        if !std::mem::take(&mut self.is_probe_due) {
+    /// Returns two requests to order, if they are due and neither of the last ones `is_waiting`.
+    pub(crate) fn take_probes(
+        &mut self,
+        at: Moment,
+        nonce: &Digest,
+        is_waiting: impl Fn(&Request) -> bool,
+    ) -> Option<[Arc<Request>; 2]> {
+        let is_due = std::mem::take(&mut self.is_probe_due);
+        if !is_due || self.last_probes.iter().any(|probe| is_waiting(probe)) {
             return None;
         }
+        let path = self.probe_path.as_ref()?;
         let moment = [at.now.0.to_be_bytes(), at.clock.0.to_be_bytes()].concat();
         let secret = self.signer.sign(&[b"quorate-clock-probe/1", &nonce.0[..], &moment].concat());
         let hash = sha256(&secret.0);
         let salts = [Salt(*hash.0.first_chunk()?), Salt(*hash.0.last_chunk()?)];
+        let probes = salts.map(|salt| Arc::new(Request { path: path.clone(), ..probe(salt) }));
         self.probe = Some((salts[0], at));
-        Some(salts.map(|salt| Arc::new(Request { path: self.probe_path.clone(), ..probe(salt) })))
+        self.probed_at = Some(at.now);
+        self.last_probes = probes.to_vec();
+        Some(probes)
     }
 
     /// Ends a finding that is old, or that a step of the clock has outdated.
@@ -144,6 +157,7 @@ impl ClockWatch {
     fn end_finding(&mut self) {
         if self.finding.take().is_some() {
             self.probe = None;
+            self.probed_at = None;
         }
     }
 
@@ -180,6 +194,8 @@ mod tests {
         watch: ClockWatch,
         elapsed_ms: i64,
         error_ms: i64,
+        /// Whether its probes are still waiting.
+        is_full: bool,
     }
 
     impl Member {
@@ -189,7 +205,12 @@ mod tests {
 
         fn with_key_of(replica: ReplicaId, error_ms: i64) -> Self {
             let signer = VoteSigner::Mac { keyring: keyring(), replica };
-            Self { watch: ClockWatch::new(&config(), signer), elapsed_ms: 0, error_ms }
+            Self {
+                watch: ClockWatch::new(&config(), signer),
+                elapsed_ms: 0,
+                error_ms,
+                is_full: false,
+            }
         }
 
         fn moment(&self) -> Moment {
@@ -204,7 +225,9 @@ mod tests {
             let time = UnixMillis((START_MS + self.elapsed_ms + shift_ms).cast_unsigned());
             self.elapsed_ms += delay_ms;
             self.watch.on_decided(self.moment(), &Batch { time, items });
-            let probes = self.watch.take_probes(self.moment(), &Digest::ZERO).into_iter().flatten();
+            let probes =
+                self.watch.take_probes(self.moment(), &Digest::ZERO, |_probe| self.is_full);
+            let probes = probes.into_iter().flatten();
             probes.map(|request| Item::Request(Asked { request, since: Index(0) })).collect()
         }
 
@@ -294,6 +317,19 @@ mod tests {
         member.elapsed_ms += 4_000;
         member.decide(probes, 0, 3_000);
         assert_eq!(member.watch.error_ms(), None);
+    }
+
+    #[test]
+    fn probes_keep_their_pause_across_view_changes_and_wait_for_the_last_ones() {
+        for (is_full, expected) in [(false, 3), (true, 1)] {
+            let mut member = Member { is_full, ..Member::new(3_000) };
+            let mut pairs = 0;
+            for _second in 0..30 {
+                pairs += member.decide(Vec::new(), 0, 1_000).len() / 2;
+                member.watch.on_view_change();
+            }
+            assert_eq!(pairs, expected);
+        }
     }
 
     #[test]

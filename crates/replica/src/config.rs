@@ -51,8 +51,9 @@ pub struct Config {
     /// Whether the members created their files separately. A replica without a vote log may then be
     /// at its first start.
     pub bootstrap: bool,
-    /// The path of the `HEAD` requests with which this replica tests its clock.
-    pub clock_probe_path: String,
+    /// The path of the `HEAD` requests with which this replica tests its clock. It orders none if
+    /// voters may allow any batch more age, because an old one is no evidence then.
+    pub clock_probe_path: Option<String>,
     /// The engine's window: how many slots above the stable slot a replica may vote on.
     pub window: u64,
     /// Bounds and delays.

@@ -82,7 +82,7 @@ pub(super) fn replica_config(config: &Config, coverage: Coverage) -> quorate_rep
         has_collectors: config.engine().collects_cosignatures(config.committee().n()),
         has_counters: config.engine().has_counters(),
         bootstrap: config.file().bootstrap,
-        clock_probe_path: probe_path(config),
+        clock_probe_path: (config.engine() != EngineKind::CometBft).then(|| probe_path(config)),
         window: ordering.window,
         limits: quorate_replica::Limits {
             body_max: config.file().limits.body_bytes_max,

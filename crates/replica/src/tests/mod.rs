@@ -84,7 +84,7 @@ pub(crate) fn config() -> Config {
         has_collectors: false,
         has_counters: false,
         bootstrap: false,
-        clock_probe_path: crate::reads::PROBE_PATH.to_owned(),
+        clock_probe_path: Some(crate::reads::PROBE_PATH.to_owned()),
         window: 16,
         limits: Limits { replay_window: 8, replay_signed_max: 2, ..Limits::default() },
     }

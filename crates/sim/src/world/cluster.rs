@@ -345,7 +345,7 @@ impl Cluster {
             has_collectors: self.engine.collects_cosignatures(self.committee.n()),
             has_counters: self.engine.has_counters(),
             bootstrap: false,
-            clock_probe_path: quorate_replica::reads::PROBE_PATH.to_owned(),
+            clock_probe_path: Some(quorate_replica::reads::PROBE_PATH.to_owned()),
             window: self.tuning.window,
             limits: self.limits.clone(),
         };
