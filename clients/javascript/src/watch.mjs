@@ -9,6 +9,8 @@
 // read whose entry it does not reach, so after a failure no size is used for one timeout.
 //
 // An ordered read grows the log, which would wake other watchers. So a whole timeout follows it.
+// But reads are also ordered while the program restarts. So after a read without ordering, that
+// pause begins at one interval, and doubles.
 
 import { accept } from "./accept.mjs";
 import { sendCall } from "./fetch.mjs";
@@ -90,6 +92,8 @@ class Watcher {
   #timeoutMs;
   #intervalMs;
   #pauseMs;
+  /** The pause after the next ordered read. */
+  #orderedPauseMs;
 
   /**
    * @param {Opened} opened
@@ -99,7 +103,7 @@ class Watcher {
   constructor(opened, timeoutMs, intervalMs) {
     this.#opened = opened;
     this.#servers = opened.servers.order;
-    this.#timeoutMs = timeoutMs;
+    this.#timeoutMs = this.#orderedPauseMs = timeoutMs;
     this.#intervalMs = this.#pauseMs = intervalMs;
   }
 
@@ -124,9 +128,12 @@ class Watcher {
    */
   #record({ verdict, response }) {
     this.#pauseMs = this.#intervalMs;
-    if (!("read" in verdict)) {
+    if ("read" in verdict) {
+      this.#orderedPauseMs = Math.min(this.#intervalMs, this.#timeoutMs);
+    } else {
       // A gateway that holds the response back must not gain time by that.
-      this.#rest(this.#timeoutMs - Math.max(0, performance.now() - this.#readAt));
+      this.#rest(this.#orderedPauseMs - Math.max(0, performance.now() - this.#readAt));
+      this.#orderedPauseMs = Math.min(2 * this.#orderedPauseMs, this.#timeoutMs);
     }
     if (!verdict.verified || verdict.index < this.#index) return false;
     const isNew = this.#state === undefined || differ(this.#state, response);

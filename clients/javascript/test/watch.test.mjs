@@ -123,6 +123,17 @@ test("a whole timeout follows an ordered read", async () => {
   assert.deepEqual([log.orderedAt.length, ordering.polls], [3, []]);
 });
 
+test("a short pause follows an ordered read while the program restarts", async () => {
+  const restarting = gateway();
+  const states = await watch([restarting], { timeout: NEVER });
+  restarting.read = log.order;
+  log.append("b");
+  assert.equal(await textOf(states), "b");
+  restarting.read = log.read;
+  log.append(..."bbbbbc");
+  assert.deepEqual([await textOf(states), log.orderedAt.length], ["c", 1]);
+});
+
 test("a watcher outlasts an outage, even if a Byzantine gateway remains", async () => {
   for (const read of [down, forged]) {
     log = new Log(quorum);

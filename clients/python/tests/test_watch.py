@@ -2,6 +2,7 @@
 
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -154,6 +155,32 @@ def test_a_whole_timeout_follows_an_ordered_read(log, gateway):
         assert next(states).body == value
     assert all(gap >= TIMEOUT_S / 2 for gap in gaps(log.ordered_at))
     assert (len(log.ordered_at), polls_in(ordering.requests)) == (3, [])
+
+
+def test_the_pause_after_ordered_reads_doubles_until_the_program_is_back(log, gateway):
+    def read(request):
+        is_restarting = len(log.values) > 1 and len(log.ordered_at) < 4
+        return log.order(request) if is_restarting else log.read(request)
+
+    states = watch(gateway(read=read), timeout=NEVER_S)
+    for value in b"b", b"c", b"d", b"e", b"f":
+        log.append(value)
+        assert next(states).body == value
+    assert gaps(log.ordered_at)[2] >= 3 * INTERVAL_S
+
+
+def test_two_idle_watchers_add_nothing_to_the_log_once_the_program_is_back(log, gateway):
+    def read(request):
+        is_restarting = len(log.values) > 1 and len(log.ordered_at) < 3
+        return log.order(request) if is_restarting else log.read(request)
+
+    watchers = [watch(gateway(read=read)) for _ in range(2)]
+    log.append(b"b")
+    assert [next(states).body for states in watchers] == [b"b", b"b"]
+    later(2 * TIMEOUT_S, log.append, b"c")
+    with ThreadPoolExecutor() as pool:
+        assert [state.body for state in pool.map(next, watchers)] == [b"c", b"c"]
+    assert len(log.ordered_at) == 3
 
 
 def test_a_watcher_outlasts_an_outage_even_if_a_byzantine_gateway_remains(log, gateway):

@@ -7,7 +7,9 @@ During a period, one gateway at a time is asked for a log head beyond the highes
 Its size goes into one `after` read at the same gateway, and nowhere else. A gateway orders a read
 whose entry it does not reach, so after a failure no size is used for one timeout.
 
-An ordered read grows the log, which would wake other watchers. So a whole timeout follows it.
+An ordered read grows the log, which would wake other watchers. So a whole timeout follows it. But
+reads are also ordered while the program restarts. So after a read without ordering, that pause
+begins at one interval, and doubles.
 """
 
 from __future__ import annotations
@@ -75,6 +77,7 @@ class Watcher:
         self.state: tuple[int, bytes] | None = None
         self.period_end = self.read_at = self.use_sizes_at = -math.inf
         self.pause_s = interval_s
+        self.ordered_pause_s = timeout_s  # after the next ordered read
 
     def next_state(self) -> Steps[Exchange]:
         """Returns the next verified exchange whose status or body has changed."""
@@ -94,9 +97,12 @@ class Watcher:
         verdict, state = exchange.verdict, (exchange.response.status, exchange.response.body)
         assert isinstance(verdict, Verdict)
         self.pause_s = self.interval_s
-        if not isinstance(verdict, ReadVerdict):
+        if isinstance(verdict, ReadVerdict):
+            self.ordered_pause_s = min(self.interval_s, self.timeout_s)
+        else:
             # A gateway that holds the response back must not gain time by that.
-            self.rest(self.timeout_s - max(0, self.now() - self.read_at))
+            self.rest(self.ordered_pause_s - max(0, self.now() - self.read_at))
+            self.ordered_pause_s = min(2 * self.ordered_pause_s, self.timeout_s)
         if verdict.index < self.index:
             return False
         is_new = state != self.state
