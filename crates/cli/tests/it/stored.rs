@@ -60,7 +60,7 @@ struct Unpacked {
     /// The folder with the archive and the expected results.
     dir: String,
     first_port: u16,
-    _lock: ArchiveLock,
+    _locks: Vec<ArchiveLock>,
 }
 
 /// All copies of an archive have the same keys, and a key may be in use only once on a host. So
@@ -69,44 +69,72 @@ pub(crate) struct ArchiveLock {
     _socket: UnixDatagram,
 }
 
+impl ArchiveLock {
+    /// Waits until no other test holds a lock with this name.
+    fn take(name: &str) -> Self {
+        let address = SocketAddr::from_abstract_name(format!("quorate-test-{name}")).unwrap();
+        loop {
+            match UnixDatagram::bind_addr(&address) {
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                    sleep(Duration::from_millis(200));
+                }
+                bound => return Self { _socket: bound.unwrap() },
+            }
+        }
+    }
+}
+
 /// Unpacks an archive once no other test has a copy.
 pub(crate) fn unpack_archive(archive: &Path, to: &Path) -> ArchiveLock {
-    let name = format!("quorate-test-{}", quorate_proof::sha256(&fs::read(archive).unwrap()));
-    let address = SocketAddr::from_abstract_name(name).unwrap();
-    let socket = loop {
-        match UnixDatagram::bind_addr(&address) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => sleep(Duration::from_millis(200)),
-            bound => break bound.unwrap(),
-        }
-    };
+    let lock = ArchiveLock::take(&quorate_proof::sha256(&fs::read(archive).unwrap()).to_string());
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "-xf"]).arg(archive).current_dir(to);
     assert!(tar.status().unwrap().success(), "{tar:?}");
-    ArchiveLock { _socket: socket }
+    lock
 }
 
-/// Unpacks a stored cluster, and moves it to free ports.
+/// Unpacks a stored cluster, and moves it to free ports. If it cannot move, this waits for the
+/// other stored clusters that have one of its ports.
 fn unpack(name: &str) -> Unpacked {
     let (user, dir) = (User::new(), format!("{STORED}/{name}"));
     let lock = unpack_archive(&Path::new(&dir).join("cluster.tar.xz"), user.home.path());
     let folders = fs::read_dir(user.path("cluster")).unwrap().map(|it| it.unwrap().path());
     let configs = folders.map(|it| it.join("quorate.toml")).filter(|it| it.exists());
     let first_port = free_ports_for(20);
-    // Since 0.6.0, a replica refuses another URL for its old requests.
-    for path in configs.filter(|path| !path.with_file_name("data/replay.toml").exists()) {
-        fs::write(&path, move_ports(&fs::read_to_string(&path).unwrap(), first_port)).unwrap();
+    // All tests lock ports in ascending order, so none waits in a circle.
+    let mut fixed_ports = BTreeSet::new();
+    for path in configs {
+        let config = fs::read_to_string(&path).unwrap();
+        let ports = ports_in(&config);
+        // Since 0.6.0, a replica refuses another URL for its old requests.
+        let has_fixed_urls = path.with_file_name("data/replay.toml").exists();
+        if has_fixed_urls || STORED_PORTS.contains(ports.first().unwrap()) {
+            fixed_ports.extend(ports);
+        } else {
+            fs::write(&path, move_ports(&config, first_port)).unwrap();
+        }
     }
-    Unpacked { user, dir, first_port, _lock: lock }
+    let mut locks = vec![lock];
+    locks.extend(fixed_ports.iter().map(|port| ArchiveLock::take(&format!("port-{port}"))));
+    Unpacked { user, dir, first_port, _locks: locks }
+}
+
+/// Matches a local address, and captures its host and its port.
+const LOCAL_ADDRESS: &str = r"(127\.0\.0\.1|localhost):([0-9]+)";
+
+fn port_of(address: &Captures<'_>) -> u16 {
+    address[2].parse().unwrap()
+}
+
+fn ports_in(config: &str) -> BTreeSet<u16> {
+    let address = Regex::new(LOCAL_ADDRESS).unwrap();
+    address.captures_iter(config).map(|found| port_of(&found)).collect()
 }
 
 /// Moves all ports of a configuration by the same distance. `public_urls` cannot change.
 fn move_ports(config: &str, first_port: u16) -> String {
-    let address = Regex::new(r"(127\.0\.0\.1|localhost):([0-9]+)").unwrap();
-    let port_of = |found: &Captures<'_>| found[2].parse::<u16>().unwrap();
-    let lowest = address.captures_iter(config).map(|it| port_of(&it)).min().unwrap();
-    if STORED_PORTS.contains(&lowest) {
-        return config.to_owned();
-    }
+    let address = Regex::new(LOCAL_ADDRESS).unwrap();
+    let lowest = *ports_in(config).first().unwrap();
     let moved = |it: &Captures<'_>| format!("{}:{}", &it[1], port_of(it) - lowest + first_port);
     let lines = config.split_inclusive('\n').map(|line| match line.starts_with("public_urls") {
         true => line.into(),
@@ -200,7 +228,7 @@ fn a_cluster_in_format_2_starts_with_all_its_data() {
 
 #[test]
 fn an_idle_cluster_erases_its_old_requests_also_at_a_replica_that_was_away() {
-    let Unpacked { user, dir, first_port, _lock } = &unpack("format-2");
+    let Unpacked { user, dir, first_port, _locks } = &unpack("format-2");
     let has_marker = |folder: u16| {
         let mut grep = Command::new("grep");
         let data = user.path(&format!("cluster/r{folder}/data"));
