@@ -156,6 +156,20 @@ impl Frontend {
         (response, bytes)
     }
 
+    /// Builds the response for a refusal that also frees an HTTP/1 connection for other clients.
+    pub(crate) async fn refuse_and_close(
+        &self,
+        refusal: &Refusal,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Reply {
+        let (mut response, bytes) = self.refuse(refusal, head, body).await;
+        if head.version != Version::HTTP_2 {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        (response, bytes)
+    }
+
     /// Reads the whole body, within the size limit and the timeout. Drops trailers.
     async fn read_body(
         &self,

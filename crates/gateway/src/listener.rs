@@ -149,8 +149,10 @@ impl<H: Handler> Listener<H> {
             Call { head, origin, writer: &frontend.writer, limits: &frontend.limits, stopping };
         handler.check(call)?;
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
-            if let Some(event) = handler.awaited(call, path)? {
-                in_flight.wait_for(event).await?;
+            if let Some(event) = handler.awaited(call, path)?
+                && let Err(refusal) = in_flight.wait_for(event).await
+            {
+                return Ok((frontend.refuse_and_close(&refusal, head, body).await, None));
             }
             return Ok((handler.page(call, path).await?, Some(in_flight)));
         }

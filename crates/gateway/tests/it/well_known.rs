@@ -187,6 +187,8 @@ async fn waits_take_no_room_from_writes_and_the_oldest_one_yields_at_their_own_l
     let displaced = waiting[0].read("GET").await;
     assert_eq!(problem(&displaced), (503, "gateway-busy".to_owned()));
     assert!(header(&displaced, "retry-after").is_some());
+    assert_eq!(header(&displaced, "connection"), Some("close"));
+    assert!(waiting[0].is_closed().await);
 
     let write = format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: 0\r\n\r\n");
     let (_, written) = round_trip(gateway.address, &write).await;
