@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 pub(super) async fn ask(peers: &[Endpoint], authorities: &Authorities) -> Vec<String> {
     let mut asking = JoinSet::new();
     for peer in peers {
-        let (peer, authorities) = (peer.clone(), authorities.clone());
+        let peer = peer.clone();
+        let authorities = authorities.clone();
         asking.spawn(async move { status::fetch(&authorities, &peer).await.ok()?.instance?.rules });
     }
     most_frequent_first(asking.join_all().await.iter().flatten())

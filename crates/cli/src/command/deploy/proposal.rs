@@ -216,10 +216,8 @@ const WRITTEN_FILES_STAY: &str = "warning: --discard leaves the files that the p
 
 fn removal_text(RemovedFiles { count, bytes, first }: &RemovedFiles) -> String {
     let names = Vec::from_iter(first.iter().map(|name| name.escape_debug().to_string())).join(", ");
-    let (unit, more) = (
-        if *count == 1 { "file" } else { "files" },
-        if *count > first.len() as u64 { ", .." } else { "" },
-    );
+    let unit = if *count == 1 { "file" } else { "files" };
+    let more = if *count > first.len() as u64 { ", .." } else { "" };
     format!("removes   {count} {unit} of {bytes} bytes: {names}{more}")
 }
 
