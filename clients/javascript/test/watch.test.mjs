@@ -134,6 +134,33 @@ test("a short pause follows an ordered read while the program restarts", async (
   assert.deepEqual([await textOf(states), log.orderedAt.length], ["c", 1]);
 });
 
+test("two idle watchers add nothing to the log once the program is back", async () => {
+  const read = (request) => {
+    const isRestarting = log.values.length > 1 && log.orderedAt.length < 3;
+    return isRestarting ? log.order(request) : log.read(request);
+  };
+  const watchers = [await watch([gateway({ read })]), await watch([gateway({ read })])];
+  log.append("b");
+  assert.deepEqual(await Promise.all(watchers.map(textOf)), ["b", "b"]);
+  later(2 * TIMEOUT, () => log.append("c"));
+  assert.deepEqual(await Promise.all(watchers.map(textOf)), ["c", "c"]);
+  assert.equal(log.orderedAt.length, 3);
+});
+
+test("reads that get 429 after a signal are repeated after a pause", async () => {
+  const busy = gateway();
+  const states = await watch([busy], { timeout: NEVER });
+  const refusedAt = [];
+  busy.read = (request) => {
+    if (refusedAt.length === 4) return log.read(request);
+    refusedAt.push(performance.now());
+    return refuse(429)();
+  };
+  log.append("b");
+  assert.equal(await textOf(states), "b");
+  assert.ok(refusedAt[3] - refusedAt[0] >= 2000 * INTERVAL);
+});
+
 test("a watcher outlasts an outage, even if a Byzantine gateway remains", async () => {
   for (const read of [down, forged]) {
     log = new Log(quorum);

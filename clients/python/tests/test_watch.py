@@ -183,6 +183,21 @@ def test_two_idle_watchers_add_nothing_to_the_log_once_the_program_is_back(log, 
     assert len(log.ordered_at) == 3
 
 
+def test_reads_that_get_429_after_a_signal_are_repeated_after_a_pause(log, gateway):
+    refused_at = []
+
+    def read(request):
+        if len(log.values) == 1 or len(refused_at) == 4:
+            return log.read(request)
+        refused_at.append(time.monotonic())
+        return refuse(429, "busy")
+
+    states = watch(gateway(read=read), timeout=NEVER_S)
+    log.append(b"b")
+    assert next(states).body == b"b"
+    assert refused_at[3] - refused_at[0] >= 2 * INTERVAL_S
+
+
 def test_a_watcher_outlasts_an_outage_even_if_a_byzantine_gateway_remains(log, gateway):
     is_up = threading.Event()
     honest = gateway(hang, lambda request: log.read(request) if is_up.is_set() else [])
