@@ -13,18 +13,21 @@ from pathlib import Path
 from typing import Sequence
 
 from bank import Bank
+from clock import Clock
 from commands import CLUSTER_NAME, Quorate, describe_failure, find
 from disks import SAVE_BYTES, Disk
+from image import VOLUME, build_image
 from members import Member
 from writers import MODEL, FilesWriter, Writer
 
-FEATURES = ["checkpoints", "reads", "outbox", "aggregate", "layer2", "groups", "cookie", "files"]
 # `files.py` replaces the shop, so it cannot have these.
-SHOP_FEATURES = ["reads", "outbox", "groups", "cookie"]
+SHOP_FEATURES = ["reads", "outbox", "groups", "cookie", "image"]
+FEATURES = ["checkpoints", "aggregate", "layer2", "files", *SHOP_FEATURES]
 # After a split, g0 owns the first shop and g1 the second.
 SHOPS = ["coffee", "tea"]
 BY_TENANT = ["--by", "path:/shops/{tenant}"]
 CHECKPOINTS = ["--checkpoint-entries", 40]
+ERASE_AFTER_DAYS = 3
 ORDERING_GROUP = "order"
 TRUSTED_POLICY = "trusted.txt"
 # A member also listens at multiples of 100 above its gateway's port.
@@ -39,6 +42,8 @@ FILES_SOURCES = ["files.py", "folder.py"]
 PYTHON = shutil.which("python3", path=os.defpath) or sys.executable
 # The placeholder gives each instance a different command line for the same version.
 COMMAND_PREFIX = f"INSTANCE={{i}} {shlex.quote(PYTHON)} -S"
+# The manual puts this before the command of a program that moves to an image, or back.
+ENTER_VOLUME = f"[ -d {VOLUME} ] || {{ mkdir {VOLUME}; mv shop-*.db* {VOLUME}; }}; cd {VOLUME}"
 
 
 class Cluster:
@@ -57,6 +62,10 @@ class Cluster:
         self.absent: Member | None = None
         self.backups: list[tuple[str, str | None]] = []
         self.version_count = 0
+        self.migration_count = 0
+        # From the first image on, the data is in that image's volume, in both forms.
+        self.uses_volume = self.has("image")
+        self.clock = Clock()
         self.first_version: list[object] = []
         self.deploy_options_by_hash: dict[str, list[object]] = {}
         self.bank = Bank(port + BANK_PORT_OFFSET)
@@ -150,19 +159,34 @@ class Cluster:
     def new_version(self) -> list[object]:
         """Writes the program's next version, and returns the options that name it."""
         self.version_count += 1
-        folder = Path(f"v{self.version_count}")
+        folder = self.newest_folder()
         folder.mkdir()
-        sources = FILES_SOURCES if self.has("files") else SHOP_SOURCES
-        for source in sources:
+        for source in self.sources():
             shutil.copy(SOURCE_FOLDER / source, folder)
         version = {
             "number": self.version_count,
+            "migrations": self.migration_count,
             "outbox": self.has("outbox"),
             "cookie": self.has("cookie"),
             "save_bytes": SAVE_BYTES,
         }
         (folder / "version.json").write_text(json.dumps(version))
-        return ["--run", f"{COMMAND_PREFIX} {sources[0]}", "--files", folder]
+        if self.has("image"):
+            return ["--image", build_image(PYTHON, folder, self.sources()[0])]
+        return self.options_for_files(folder)
+
+    def newest_folder(self) -> Path:
+        return Path(f"v{self.version_count}")
+
+    def sources(self) -> list[str]:
+        return FILES_SOURCES if self.has("files") else SHOP_SOURCES
+
+    def options_for_files(self, folder: Path) -> list[object]:
+        script = self.sources()[0]
+        if not self.uses_volume:
+            return ["--run", f"{COMMAND_PREFIX} {script}", "--files", folder]
+        command = f"{ENTER_VOLUME} && exec env {COMMAND_PREFIX} ../{script}"
+        return ["--run", command, "--files", folder, "--root", "none"]
 
     def try_to_deploy(
         self, member: Member, version: list[object], options: Sequence[object] = ()
@@ -195,6 +219,10 @@ class Cluster:
             # Only a development cluster may keep so few entries.
             member.configure(development=True)
             member.configure("log", keep_bytes=65536, keep_entries=30, archive="archive")
+        if self.has("erasure"):
+            # A deadline excludes `keep_entries`, without which a short log outlasts `keep_bytes`.
+            member.configure("log", keep_bytes=None, keep_entries=None)
+            member.configure("log", erase_after_days=ERASE_AFTER_DAYS)
         member.start()
 
     def running(self) -> list[Member]:

@@ -15,7 +15,8 @@ answered write must be there, or the service must refuse to answer while its sta
 Each member then gets a small file system, which needs root.
 
 The last line begins with `right:` (exit code 0), `wrong:` (1), `not tried:` (2) if the cluster
-failed before it answered a write, or `skipped:` (3) if nothing can be mounted.
+failed before it answered a write, or `skipped:` (3) if nothing can be mounted, or if the step
+`erase` may come and libfaketime is missing.
 """
 
 from __future__ import annotations
@@ -35,11 +36,12 @@ from pathlib import Path
 from typing import Callable
 
 from checks import audit
+from clock import LIBRARY
 from cluster import FEATURES, SHOP_FEATURES, Cluster
 from commands import Quorate, Wrong
 from disks import enter_private_mounts
 from operations import EDITIONS
-from steps import FAULTS, STEPS, Steps
+from steps import FAULTS, SHOP_STEPS, STEPS, Steps
 
 EXIT_CODES = {"right": 0, "wrong": 1, "not tried": 2, "skipped": 3}
 RANDOM_STEP = "?"
@@ -88,6 +90,13 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
+def may_erase(options: argparse.Namespace) -> bool:
+    names = options.steps or [RANDOM_STEP]
+    if "files" in options.features or "layer2" in options.features:
+        return False
+    return "erase" in names or (RANDOM_STEP in names and "erase" not in options.never)
+
+
 def draw_step(steps: Steps, generator: random.Random, never: list[str]) -> str:
     allowed = [step for step in STEPS if step not in never and steps.allows(step)]
     faults = [step for step in allowed if step in FAULTS]
@@ -112,8 +121,8 @@ def live(cluster: Cluster, options: argparse.Namespace) -> str:
     for name in names:
         if name == RANDOM_STEP:
             name = draw_step(steps, generator, options.never)
-        if name == "disaster" and cluster.absent:
-            # The absent member returns after one step, and a disaster cannot be that step.
+        if name in ["disaster", *SHOP_STEPS] and cluster.absent:
+            # The absent member returns after one step, which cannot be one of these.
             steps.take("backup")
         print(name, end=" ", flush=True)
         began = time.monotonic()
@@ -169,6 +178,9 @@ def main() -> int:
         if obstacle:
             print(f"skipped: the feature `files` must mount file systems: {obstacle}")
             return EXIT_CODES["skipped"]
+    if LIBRARY is None and may_erase(options):
+        print("skipped: the step `erase` needs libfaketime; install it, or pass `--never erase`")
+        return EXIT_CODES["skipped"]
     command = shlex.join(sys.argv)
     if options.seed is None:
         options.seed = secrets.randbits(32)

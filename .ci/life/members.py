@@ -77,11 +77,13 @@ class Member:
         return status
 
     def configure(self, table: str | None = None, **values: object) -> None:
-        """Sets keys in a table of quorate.toml, or at its top."""
+        """Sets keys in a table of quorate.toml, or at its top. The value None removes a key."""
         text = Path(self.config).read_text()
         heading = f"\n[{table}]\n"
         for key, value in values.items():
             text = re.sub(rf"(?m)^{key} = .*\n", "", text)
+            if value is None:
+                continue
             line = f"{key} = {json.dumps(value)}\n"
             if table is None:
                 text = line + text

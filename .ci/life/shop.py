@@ -11,16 +11,23 @@ from typing import Dict, Tuple
 
 Response = Tuple[int, object, Dict[str, str]]
 
-with open("version.json") as file:
+with open(os.path.join(os.path.dirname(__file__), "version.json")) as file:
     VERSION = json.load(file)
 # Frameworks draw such a key at each start, so a replay must restart at the same entries.
 COOKIE_KEY = secrets.token_hex(4)
 OUTBOX = "/.well-known/quorate/outbox"
-db = sqlite3.connect("shop.db", check_same_thread=False)
+DATABASE = f"shop-{VERSION['migrations']}.db"
+# Like a real migration, this one expects the one before it to have run.
+PREVIOUS_DATABASE = f"shop-{VERSION['migrations'] - 1}.db"
+if os.path.exists(PREVIOUS_DATABASE):
+    os.rename(PREVIOUS_DATABASE, DATABASE)
+db = sqlite3.connect(DATABASE, check_same_thread=False)
 db.executescript("""
     PRAGMA synchronous = OFF;
+    PRAGMA secure_delete = ON;
     CREATE TABLE IF NOT EXISTS orders (shop, item, code);
     CREATE TABLE IF NOT EXISTS calls (id, item);
+    CREATE TABLE IF NOT EXISTS notes (shop PRIMARY KEY, note);
 """)
 
 
@@ -34,6 +41,8 @@ class Shop(BaseHTTPRequestHandler):
         if self.path.startswith(OUTBOX):
             return self.serve_outbox(parts[-1]) if VERSION["outbox"] else (404, None, {})
         shop = parts[2]
+        if parts[-1] == "note":
+            return self.serve_note(shop, body)
         if self.command == "GET":
             orders = db.execute("SELECT item, code FROM orders WHERE shop = ?", (shop,))
             return 200, orders.fetchall(), {}
@@ -51,6 +60,14 @@ class Shop(BaseHTTPRequestHandler):
             headers["Set-Cookie"] = f"visit={COOKIE_KEY}"
         answer = {"count": count, "code": code, "version": VERSION["number"], "charged": is_charged}
         return 201, answer, headers
+
+    def serve_note(self, shop: str, note: str) -> Response:
+        if self.command == "PUT":
+            db.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (shop, note))
+        if self.command == "DELETE":
+            db.execute("DELETE FROM notes WHERE shop = ?", (shop,))
+        notes = db.execute("SELECT note FROM notes WHERE shop = ?", (shop,))
+        return 200, {"notes": notes.fetchall()}, {}
 
     def serve_outbox(self, call: str) -> Response:
         if self.command == "POST":
@@ -76,7 +93,7 @@ class Shop(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    do_GET = do_POST = do_PUT = serve
+    do_GET = do_POST = do_PUT = do_DELETE = serve
 
 
 ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Shop).serve_forever()

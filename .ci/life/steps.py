@@ -11,17 +11,21 @@ import shutil
 import signal
 import tempfile
 from pathlib import Path
-from typing import Sequence
 
-from checks import check, edition_of, paused, settle, version_problem, wait, wait_for_writes
+from checks import check, edition_of, paused, settle, wait, wait_for_writes
 from cluster import BY_TENANT, CHECKPOINTS, ORDERING_GROUP, TRUSTED_POLICY, Cluster
-from commands import Wrong
+from deployments import deploy_next_version
 from epochs import agree, join, update_policies
+from erasure import erase_marker
 from faults import Faults
 from members import Member
+from migrations import migrate_twice
+from moves import move_to_files, move_to_image
 from operations import EDITIONS, REFUSABLE
 
 FAULTS = ["kill-process", "fail-save", "fill-disk", "flip-bit", "sparse-file"]
+# `files.py` replaces the shop, so it cannot take these.
+SHOP_STEPS = ["migrate", "to-image", "to-files", "erase"]
 # Seeds draw from this list, so any change to it gives them other steps.
 STEPS = [
     "kill",
@@ -44,6 +48,7 @@ STEPS = [
     "add-outbox",
     "add-aggregate",
     "replace-sequencer",
+    *SHOP_STEPS,
     *FAULTS,
 ]
 STEPS_WHILE_AWAY = ["deploy", "rotate", "secret", "backup", "prune", "split", "add-outbox"]
@@ -90,6 +95,8 @@ class Steps:
         has_sites = cluster.engine == "steward"
         has_spare_replica = any(len(group) > cluster.group_size_min for group in groups)
         can_split = len(groups) == 1 and cluster.engine.endswith("pbft")
+        # Sequencers and CometBFT keep old requests, and one group of a ring has no program.
+        can_erase = not has("layer2") and cluster.engine not in ("cometbft", "ring")
         conditions = {
             "add": not has_sites and len(cluster.members) < SPLIT_SIZE,
             "remove": not has_sites and has_spare_replica,
@@ -103,9 +110,14 @@ class Steps:
             "add-outbox": not has("outbox", "layer2", "files"),
             "add-aggregate": len(groups) == 1 and not has_sites and not has("aggregate", "layer2"),
             "replace-sequencer": has("layer2"),
+            "to-image": not has("image"),
+            "to-files": has("image"),
+            "erase": can_erase and has("checkpoints"),
             "sparse-file": cluster.drawn_edition >= 3,
         }
         if name in FAULTS and not self.allows_faults():
+            return False
+        if name in SHOP_STEPS and has("files"):
             return False
         if name == "lose-config":
             return all(group[0].status().get("epoch", 0) > 0 for group in groups)
@@ -119,6 +131,8 @@ class Steps:
         cluster = self.cluster
         if name in FAULTS and not self.allows_faults():
             raise SystemExit(f"{name} needs the features files and checkpoints, without layer2")
+        if name in SHOP_STEPS and not self.allows(name):
+            raise SystemExit(f"{name} does not fit the features {sorted(cluster.features)}")
         returning = cluster.absent
         group = self.random.choice(cluster.groups())
         self.random.shuffle(group)
@@ -173,17 +187,17 @@ class Steps:
         os.remove(member.config)
         join(self.cluster, member, peer)
 
-    def do_deploy(self, _group: list[Member], options: Sequence[object] = ()) -> None:
-        cluster = self.cluster
-        version = cluster.new_version()
-        if options:
-            cluster.inherited_options = options
-        sequencers_first = sorted(cluster.serving(), key=lambda member: not member.is_sequencer)
-        for member in sequencers_first:
-            error = cluster.try_to_deploy(member, version, options)
-            if error:
-                raise Wrong(error)
-        wait(cluster, version_problem, cluster)
+    def do_deploy(self, _group: list[Member]) -> None:
+        deploy_next_version(self.cluster)
+
+    def do_migrate(self, _group: list[Member]) -> None:
+        migrate_twice(self.cluster)
+
+    def do_to_image(self, _group: list[Member]) -> None:
+        move_to_image(self.cluster, pauses_writers=self.random.random() < 0.5)
+
+    def do_to_files(self, _group: list[Member]) -> None:
+        move_to_files(self.cluster)
 
     def do_rotate(self, group: list[Member]) -> None:
         agree(self.cluster, group, "rotate")
@@ -230,17 +244,31 @@ class Steps:
         self.cluster.features.discard("aggregate")
 
     def do_prune(self, _group: list[Member]) -> None:
+        self.cluster.features.add("pruning")
+        replicas = self.reconfigure_replicas()
+        wait(self.cluster, pruning_problem, replicas)
+
+    def do_erase(self, _group: list[Member]) -> None:
         cluster = self.cluster
-        cluster.features.add("pruning")
+        if not cluster.has("erasure"):
+            # Pruning brings the archive, from which the last audit still replays the whole log.
+            cluster.features.update(["pruning", "erasure"])
+            cluster.clock.install()
+            self.reconfigure_replicas()
+        erase_marker(cluster)
+
+    def reconfigure_replicas(self) -> list[Member]:
+        """Restarts one replica at a time with the current settings, and returns them all."""
+        cluster = self.cluster
         replicas = [member for group in cluster.groups() for member in group]
         for member in replicas:
             member.stop(signal.SIGTERM)
             cluster.configure_and_start(member)
             settle(cluster)
-        wait(cluster, pruning_problem, replicas)
+        return replicas
 
-    def do_add_checkpoints(self, group: list[Member]) -> None:
-        self.do_deploy(group, CHECKPOINTS)
+    def do_add_checkpoints(self, _group: list[Member]) -> None:
+        deploy_next_version(self.cluster, CHECKPOINTS)
         self.cluster.features.add("checkpoints")
 
     def do_add_outbox(self, group: list[Member]) -> None:
