@@ -483,12 +483,16 @@ stage_situations() {
 # Lets operators follow the manual in a random order, while clients write.
 stage_life() {
     local life=(.ci/life/life.py --binary "$BINARY" --port 9000)
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || install_package libfaketime
     "${life[@]}" --with checkpoints,reads
     "${life[@]}" --with layer2
-    "${life[@]}" --with outbox --engine dqpbft
+    "${life[@]}" --with outbox,image --engine dqpbft
+    # Ten draws often miss these steps, so one run has them all, between drawn ones.
+    "${life[@]}" --with checkpoints --never to-image,to-files \
+        --steps '?,migrate,?,to-image,?,erase,?,to-files,?'
     # The exit code 3 says that mounting is not permitted.
-    local count=4
-    "${life[@]}" --with files,checkpoints || { [ $? -eq 3 ]; count=3; }
+    local count=5
+    "${life[@]}" --with files,checkpoints || { [ $? -eq 3 ]; count=4; }
     executed "$count" "clusters lost no write in their whole life"
 }
 
