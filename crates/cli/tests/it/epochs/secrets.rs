@@ -25,8 +25,7 @@ impl<'a> FailingCluster<'a> {
         let ready = format!("ready {SECRET}");
         let options = ["--files", "app", "--run", &run, "--ready-output", &ready];
         let init = format!(
-            "init --dir cluster --name shop.example --port {port} --start-time 5 \
-             --call-timeout 1000 {}",
+            "init --dir cluster --name shop.example --port {port} --call-timeout 1000 {}",
             machine::agree()
         );
         user.run(&[&Vec::from_iter(init.split(' ')), &options[..]].concat()).exits(0);
@@ -114,6 +113,9 @@ fn no_failure_shows_a_secret_on_a_public_page_or_in_a_refusal() {
     }
     cluster.wait_until_in_step();
     cluster.send("fine");
+    // Other starts must not time out, and a busy machine can need longer than this.
+    let patient = fs::read_to_string(user.path(&config(3))).unwrap();
+    user.write(&config(3), patient.replace("\n[copy]\n", "\n[copy]\nstart_timeout_ms = 5000\n"));
     for (mode, code) in [
         ("exit", "program-ended"),
         ("deaf", "program-not-listening"),
@@ -124,6 +126,7 @@ fn no_failure_shows_a_secret_on_a_public_page_or_in_a_refusal() {
         cluster.wait_for_code(3, code);
         assert!(cluster.operators_reason(3).contains(SECRET), "operators keep the reason");
     }
+    user.write(&config(3), patient);
     cluster.set_mode("differ");
     cluster.restart(3);
     cluster.wait_for_code(3, "replay-differs");
