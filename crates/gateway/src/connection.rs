@@ -20,11 +20,13 @@ use hyper_util::{
 use quorate_types::Refusal;
 use std::{
     convert::Infallible,
+    future::poll_fn,
     pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    task::Poll,
     time::Duration,
 };
 use tokio::{
@@ -105,12 +107,17 @@ impl InFlightRequest {
         self.permit.body_permit()
     }
 
-    /// Waits for an event, or until the client has left. From now on the request takes no room from
-    /// others, although it keeps its connection open.
+    /// Waits for an event, or until the client has left. Once it waits, the request takes no room
+    /// from others, although it keeps its connection open.
     pub(crate) async fn wait_for(
         &mut self,
         event: impl Future<Output = ()>,
     ) -> Result<(), Refusal> {
+        let mut event = pin!(event);
+        // A request that need not wait is work like any other, and keeps its permit.
+        if poll_fn(|context| Poll::Ready(event.as_mut().poll(context).is_ready())).await {
+            return Ok(());
+        }
         let Connection { permit, limits, departure, .. } = &*self.connection;
         let wait = self.wait.insert(permit.start_wait(&mut self.permit, limits));
         tokio::select! {
@@ -354,6 +361,18 @@ impl Watchdog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::quota::Quota;
+
+    #[tokio::test]
+    async fn only_a_request_that_has_waited_gives_its_room_up() {
+        let (quota, limits) = (Arc::new(Quota::default()), Arc::new(Limits::default()));
+        let permit = quota.connect([10, 0, 0, 1].into(), &limits).unwrap();
+        let mut request = Arc::new(Connection::new(limits, permit)).start_request().unwrap();
+        request.wait_for(async {}).await.unwrap();
+        assert_eq!((quota.in_flight(), quota.waits()), (1, 0));
+        request.wait_for(tokio::task::yield_now()).await.unwrap();
+        assert_eq!((quota.in_flight(), quota.waits()), (0, 1));
+    }
 
     #[test]
     fn a_client_may_read_a_large_response_slowly_but_not_forever() {

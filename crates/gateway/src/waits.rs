@@ -5,6 +5,7 @@
 
 use quorate_system::locked;
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{Arc, Mutex},
@@ -18,10 +19,26 @@ pub(crate) struct Waits(Arc<Mutex<WaitTable>>);
 #[derive(Debug, Default)]
 struct WaitTable {
     /// Each address's waits, oldest first. Dropping a sender ends its wait.
-    by_address: HashMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
-    by_count: BTreeSet<(usize, IpAddr)>,
+    by_address: HashMap<IpAddr, OwnWaits>,
+    by_count: BTreeSet<Rank>,
     count: usize,
     begun: u64,
+}
+
+type OwnWaits = BTreeMap<u64, oneshot::Sender<()>>;
+
+/// Orders the addresses. The last one loses a wait.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Rank {
+    count: usize,
+    oldest: Reverse<Option<u64>>,
+    address: IpAddr,
+}
+
+impl Rank {
+    fn of(address: IpAddr, own: &OwnWaits) -> Self {
+        Self { count: own.len(), oldest: Reverse(own.keys().next().copied()), address }
+    }
 }
 
 /// Counts a wait until it is dropped.
@@ -42,9 +59,9 @@ impl Waits {
         let number = table.begun;
         table.change(address, |own| _ = own.insert(number, sender));
         if table.count > max
-            && let Some((_count, largest)) = table.by_count.last().copied()
+            && let Some(largest) = table.by_count.last().copied()
         {
-            table.change(largest, |own| _ = own.pop_first());
+            table.change(largest.address, |own| _ = own.pop_first());
         }
         WaitPermit { waits: self.clone(), address, number, displaced }
     }
@@ -55,18 +72,14 @@ impl Waits {
 }
 
 impl WaitTable {
-    fn change(
-        &mut self,
-        address: IpAddr,
-        edit: impl FnOnce(&mut BTreeMap<u64, oneshot::Sender<()>>),
-    ) {
+    fn change(&mut self, address: IpAddr, edit: impl FnOnce(&mut OwnWaits)) {
         let mut own = self.by_address.remove(&address).unwrap_or_default();
-        self.by_count.remove(&(own.len(), address));
+        self.by_count.remove(&Rank::of(address, &own));
         self.count -= own.len();
         edit(&mut own);
         self.count += own.len();
         if !own.is_empty() {
-            self.by_count.insert((own.len(), address));
+            self.by_count.insert(Rank::of(address, &own));
             self.by_address.insert(address, own);
         }
     }
@@ -90,12 +103,21 @@ mod tests {
     use super::*;
     use tokio::sync::oneshot::error::TryRecvError;
 
+    fn is_displaced(permit: &mut WaitPermit) -> bool {
+        permit.displaced.try_recv() == Err(TryRecvError::Closed)
+    }
+
+    #[test]
+    fn among_equal_addresses_the_oldest_wait_ends() {
+        let waits = Waits::default();
+        let mut permits = [2, 1, 3].map(|host| waits.begin([10, 0, 0, host].into(), 2));
+        assert_eq!(permits.each_mut().map(is_displaced), [true, false, false]);
+    }
+
     #[test]
     fn the_address_with_the_most_waits_loses_its_oldest() {
         let waits = Waits::default();
         let mut permits = [1, 2, 2, 2, 3].map(|host| waits.begin([10, 0, 0, host].into(), 3));
-        let is_displaced =
-            |permit: &mut WaitPermit| permit.displaced.try_recv() == Err(TryRecvError::Closed);
         assert_eq!(permits.each_mut().map(is_displaced), [false, true, true, false, false]);
         assert_eq!(waits.count(), 3);
         drop(permits);
