@@ -295,6 +295,8 @@ ParentOutlivesSplit = "parent-outlives-split",
     FetchExtendsTurn = "fetch-extends-turn",
     /// A turn is shorter than an attempt may take.
     TurnTooShort = "turn-too-short",
+    /// A replica that was out of touch takes the turn that its peers have given to another.
+    ReturnedReplicaSends = "returned-replica-sends",
     /// One observation confirms a result.
     OneObservationConfirms = "one-observation-confirms",
     /// An observation's signature does not name its call.

@@ -1,12 +1,13 @@
 //! One listed call: this replica's turns, and what it knows of the result.
 
 use super::{
+    first_round::TurnsAhead,
     request::{CallObservation, CallResult, OutboxRequest},
     rules::OutboxRules,
 };
 use quorate_proof::{call::CallName, sha256};
 use quorate_types::{
-    Committee, ReplicaId, Tally, Time, View,
+    Committee, Moment, ReplicaId, Tally, Time, UnixMillis, View,
     bug::{Bug, seeded},
 };
 use std::time::Duration;
@@ -18,7 +19,7 @@ pub const ATTEMPT_TIME: Duration = Duration::from_secs(10);
 pub(super) const RECEIVER_TIME: Duration = Duration::from_secs(30);
 
 /// How much later than the others a replica may see a call, or begin its turn.
-const SLACK: Duration = Duration::from_secs(5);
+pub(super) const SLACK: Duration = Duration::from_secs(5);
 
 /// An attempt ends within its turn. A receiver may refuse an attempt that overlaps another one, and
 /// that refusal would become the result.
@@ -30,15 +31,28 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The longest pause that a receiver can ask for.
 pub(super) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
+/// What a replica knows when it decides about a turn.
+pub(super) struct Circumstances<'a> {
+    pub(super) at: Moment,
+    pub(super) me: ReplicaId,
+    pub(super) connected: &'a Tally,
+    /// Peers may have planned the turns of listings before this time without this replica.
+    pub(super) skipped_until: UnixMillis,
+}
+
 #[derive(Debug)]
 pub(super) struct ListedCall {
     /// When this replica first saw the ID.
     since: Time,
+    /// The agreed time of that listing.
+    listed_at: UnixMillis,
     /// The replica that has the first turn.
     first: ReplicaId,
     /// This replica's next turn.
     due: Time,
     stage: Stage,
+    /// When its last turn began.
+    last_turn: Option<Time>,
     /// Until when the receiver has asked this replica not to repeat the call.
     deferred_until: Time,
     /// When a pause first kept it from a turn, since its last one.
@@ -51,27 +65,33 @@ pub(super) struct ListedCall {
     refusals: [Option<u16>; 2],
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum Stage {
     /// The first turn is not planned yet. The first replica has its own at `due`.
     Listed,
-    /// It waits for its first turn. `answered` is the last replica ahead that has an observation.
-    Waiting { answered: Option<ReplicaId> },
+    /// It waits for its turn in the first round.
+    Waiting {
+        ahead: TurnsAhead,
+        /// Its first turn after that round.
+        later: Time,
+    },
     /// Its turns are whole rounds apart. The last pause had `rounds`, or 0 if it has had no turn.
     Repeating { rounds: u32 },
 }
 
 impl ListedCall {
-    /// The first replica's turn begins at `begin`.
-    pub(super) fn new(now: Time, begin: Time, name: &CallName, committee: Committee) -> Self {
+    /// A listing has named the call at `listed`. The first replica's turn begins at `begin`.
+    pub(super) fn new(listed: Moment, begin: Time, name: &CallName, committee: Committee) -> Self {
         let [a, b, c, d, ..] = sha256(name.id().as_bytes()).0;
         let first = committee.primary(View(u32::from_be_bytes([a, b, c, d]).into()));
         Self {
-            since: now,
+            since: listed.now,
+            listed_at: listed.clock,
             first,
             due: begin,
             stage: Stage::Listed,
-            deferred_until: now,
+            last_turn: None,
+            deferred_until: listed.now,
             held_since: None,
             observations: Vec::new(),
             result: None,
@@ -83,39 +103,44 @@ impl ListedCall {
         self.since
     }
 
-    /// Whether a turn of `me` begins (rule `turns-never-extend`). `paused_until` is the end of its
-    /// destination's pause.
-    pub(super) fn take_turn(
-        &mut self,
-        now: Time,
-        me: ReplicaId,
-        connected: &Tally,
-        paused_until: Time,
-    ) -> bool {
-        self.plan_first_turn(now, me, connected);
+    /// Whether this replica's turn begins (rule `turns-never-extend`). `paused_until` is the end of
+    /// its destination's pause.
+    pub(super) fn take_turn(&mut self, known: &Circumstances<'_>, paused_until: Time) -> bool {
+        let now = known.at.now;
+        self.plan_first_turn(known);
         if now < self.due {
             return false;
         }
-        let round = turns(connected.committee().n());
-        let rounds = match self.stage {
-            Stage::Repeating { rounds } => rounds,
-            Stage::Listed | Stage::Waiting { .. } => 0,
-        };
-        // A pause or an outage may end for all replicas at once. So nobody makes up for a missed
-        // turn, and each keeps its place in the round.
-        let missed = whole_times(now.since(self.due) + round - SLACK, round);
-        if missed > 0 {
-            self.due = self.due.plus(round.saturating_mul(missed));
-            self.stage = Stage::Repeating { rounds };
-        }
-        if self.is_held(now, me, paused_until) || now < self.due {
+        let round = turns(known.connected.committee().n());
+        self.pass_missed_turns(now, round);
+        if self.is_held(now, known.me, paused_until) || now < self.due {
             return false;
         }
-        let rounds = (2 * rounds).min(whole_times(PAUSE_MAX, round)).max(1);
-        (self.due, self.held_since) = (self.due.plus(round.saturating_mul(rounds)), None);
-        self.stage = Stage::Repeating { rounds };
-        self.refusals = [self.refusals[1], None];
+        (self.due, self.stage) = match self.stage {
+            Stage::Listed => return false,
+            Stage::Waiting { later, .. } => (later, Stage::Repeating { rounds: 1 }),
+            Stage::Repeating { rounds } => {
+                let rounds = (2 * rounds).min(whole_times(PAUSE_MAX, round)).max(1);
+                (self.due.plus(round.saturating_mul(rounds)), Stage::Repeating { rounds })
+            }
+        };
+        self.held_since = None;
+        // The first two turns may be closer than a round, in which not all others have had theirs.
+        let is_round_later = self.last_turn.is_some_and(|last| now.since(last) + SLACK >= round);
+        self.refusals = [if is_round_later { self.refusals[1] } else { None }, None];
+        self.last_turn = Some(now);
         true
+    }
+
+    /// A pause or an outage may end for all replicas at once. So nobody makes up for a missed turn,
+    /// and each keeps its position in the round.
+    fn pass_missed_turns(&mut self, now: Time, round: Duration) {
+        if now.since(self.due) < SLACK {
+            return;
+        }
+        self.leave_first_round();
+        let missed = whole_times(now.since(self.due) + round - SLACK, round);
+        self.due = self.due.plus(round.saturating_mul(missed));
     }
 
     /// Whether the receiver has asked this replica to wait. A call that it always throttles renews
@@ -128,24 +153,51 @@ impl ListedCall {
         now.since(*self.held_since.get_or_insert(now)) < RETRY_AFTER_MAX
     }
 
-    /// An observation ends its replica's turn early, and the next turn begins then. A lost link
-    /// does not, because the receiver may still be executing that replica's attempt.
-    fn plan_first_turn(&mut self, now: Time, me: ReplicaId, connected: &Tally) {
-        let rank = |replica: ReplicaId| (replica < self.first, replica);
-        let observers = self.observations.iter().map(|observation| ReplicaId(observation.replica));
-        let answered =
-            observers.filter(|other| rank(*other) < rank(me)).max_by_key(|other| rank(*other));
-        let is_between =
-            |other: &ReplicaId| answered.map(rank) < Some(rank(*other)) && rank(*other) < rank(me);
-        let wait = || turns(connected.members().filter(is_between).count());
-        self.due = match self.stage {
-            Stage::Listed => self.due.plus(wait()),
-            Stage::Waiting { answered: known } if known != answered => {
-                self.due.min(now.plus(wait()))
-            }
-            Stage::Waiting { .. } | Stage::Repeating { .. } => return,
-        };
-        self.stage = Stage::Waiting { answered };
+    /// Gives a turn to each connected replica ahead, and then follows those turns.
+    fn plan_first_turn(&mut self, known: &Circumstances<'_>) {
+        let Circumstances { at, me, connected, skipped_until } = *known;
+        if matches!(self.stage, Stage::Listed) {
+            let rank = |replica: &ReplicaId| (*replica < self.first, *replica);
+            let mut ahead =
+                Vec::from_iter(connected.members().filter(|peer| rank(peer) < rank(&me)));
+            ahead.sort_by_key(rank);
+            let later = self.turn_after_first_round(known);
+            self.stage = Stage::Waiting { ahead: TurnsAhead::new(ahead, self.due), later };
+        }
+        if let Stage::Waiting { ahead, .. } = &mut self.stage {
+            let has_observed = |peer: ReplicaId| {
+                self.observations.iter().any(|observation| observation.replica == peer.0)
+            };
+            self.due = ahead.advance(at.now, has_observed);
+        }
+        // After a later outage it would see observations late, and so misplace its turn.
+        if self.listed_at < skipped_until && !seeded(Bug::ReturnedReplicaSends) {
+            self.leave_first_round();
+        }
+    }
+
+    /// Gives up the turn in the first round, if that is still to come.
+    fn leave_first_round(&mut self) {
+        if let Stage::Waiting { later, .. } = self.stage {
+            self.due = later;
+            self.stage = Stage::Repeating { rounds: 0 };
+        }
+    }
+
+    /// Returns this replica's first turn after the round that begins at `due`. Replicas may have
+    /// seen the ID at different times, so these turns follow the wall clock: turn k begins at k
+    /// times [`TURN`], and belongs to the k-th replica after the first.
+    fn turn_after_first_round(&self, known: &Circumstances<'_>) -> Time {
+        let Circumstances { at, me, connected, .. } = *known;
+        let replicas = connected.committee().n();
+        let millis = |duration: Duration| i128::try_from(duration.as_millis()).unwrap_or(i128::MAX);
+        let round = turns(replicas);
+        let round_end = self.due.plus(round);
+        let clock_at_end = i128::from(at.clock.0) + millis(round_end.since(at.now))
+            - millis(at.now.since(round_end));
+        let position = (me.position() + replicas - self.first.position()) % replicas;
+        let wait_ms = (millis(turns(position)) - clock_at_end).rem_euclid(millis(round));
+        round_end.plus(Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0)))
     }
 
     pub(super) fn defer(&mut self, until: Time) {
@@ -200,7 +252,7 @@ impl ListedCall {
     }
 }
 
-fn turns(count: usize) -> Duration {
+pub(super) fn turns(count: usize) -> Duration {
     let turn = if seeded(Bug::TurnTooShort) { RECEIVER_TIME / 2 } else { TURN };
     turn.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
 }

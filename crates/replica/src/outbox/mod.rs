@@ -10,12 +10,16 @@
 //!   lagging replica sends nothing.
 //! - **Replicas take turns** (rule `turns-never-extend`). The ID's hash picks the first. A turn
 //!   is longer than an attempt, so that attempts do not overlap. An observation ends it early.
+//!   A replica that was out of touch has no turn in the first round. Later rounds follow the wall
+//!   clock.
 //! - **An observation** is a receiver's response, signed by the replica that got it. A replica
 //!   orders it in a poll, until enough of them form a result (rule `signed-results`).
 //! - **A refusal of one operator is no result,** unless it lasts until that replica's next turn.
 //! - **Admission** lets nothing else reach the three routes (rule `guarded-outbox`).
 
 mod call;
+mod contact;
+mod first_round;
 mod listing;
 mod options;
 mod polls;

@@ -1,7 +1,8 @@
 //! Follows the log, and decides what a replica submits to the outbox and sends to destinations.
 
 use super::{
-    call::{ATTEMPT_TIME, ListedCall, RECEIVER_TIME, RETRY_AFTER_MAX, TURN},
+    call::{ATTEMPT_TIME, Circumstances, ListedCall, RECEIVER_TIME, RETRY_AFTER_MAX, TURN},
+    contact::Contact,
     listing::{LISTED_MAX, Listing},
     options::CallOptions,
     polls::Polls,
@@ -12,12 +13,12 @@ use crate::entries::lacks_exchange;
 use bytes::Bytes;
 use quorate_crypto::Cosigner;
 use quorate_proof::{
-    ReceivedResponse, SentRequest,
+    Entry, ReceivedResponse, SentRequest,
     call::{CALL_PROOF, CallName, call_proof, outgoing_call},
     idempotency,
 };
 use quorate_types::{
-    Exchange, Index, LogItem, Proven, ReplicaId, Response, Tally, Time, UnixMillis,
+    Exchange, Index, LogItem, Moment, Proven, ReplicaId, Response, Tally, Time, UnixMillis,
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
@@ -99,6 +100,7 @@ pub struct CallSender {
     /// An earlier process or epoch may have sent the calls of the first listing, so they wait until
     /// its attempts have ended.
     inherited_until: Option<Time>,
+    contact: Contact,
     polls: Polls,
     calls: BTreeMap<CallName, ListedCall>,
     problems: BTreeMap<CallName, (Time, CallProblem)>,
@@ -123,6 +125,7 @@ impl CallSender {
             cosigner,
             next: Index(0),
             inherited_until: Some(now.plus(TURN)),
+            contact: Contact::default(),
             polls,
             calls: BTreeMap::new(),
             problems: BTreeMap::new(),
@@ -143,7 +146,7 @@ impl CallSender {
         }
         for item in items {
             match &item.exchange {
-                Some(exchange) => self.on_exchange(now, exchange),
+                Some(exchange) => self.on_exchange(now, &item.entry, exchange),
                 None if lacks_exchange(item) => self.polls.want(now),
                 // The service never sees other entries, and one may follow each poll.
                 None => {}
@@ -160,9 +163,13 @@ impl CallSender {
         assert!(self.problems.len() <= self.calls.len(), "only listed calls have problems");
         let (mut requests, to_report) = (Vec::new(), mem::take(&mut self.to_report));
         self.paused_until.retain(|_, until| now < *until);
+        let at = Moment { now, clock };
+        self.contact.on_step(at, self.me, connected);
+        let skipped_until = self.contact.skipped_until();
+        let known = Circumstances { at, me: self.me, connected, skipped_until };
         for (name, call) in &mut self.calls {
             let paused_until = self.paused_until.get(name.destination()).map_or(now, |end| *end);
-            if call.take_turn(now, self.me, connected, paused_until) || to_report.contains(name) {
+            if call.take_turn(&known, paused_until) || to_report.contains(name) {
                 let fetch = || {
                     Some(OutboxRequest::Fetch(
                         name.clone(),
@@ -272,6 +279,11 @@ impl CallSender {
         self.listing_problem.as_ref()
     }
 
+    /// The calls of the last listing.
+    pub fn listed(&self) -> impl Iterator<Item = &CallName> {
+        self.calls.keys()
+    }
+
     /// Each destination's name and backlog.
     pub fn backlogs(&self, now: Time) -> impl Iterator<Item = (&str, Backlog)> {
         self.rules.destinations.keys().map(move |name| {
@@ -291,11 +303,12 @@ impl CallSender {
     }
 
     /// A lagging replica also sees exchanges of earlier epochs, whose signatures no longer count.
-    fn on_exchange(&mut self, now: Time, Exchange { request, response }: &Exchange) {
+    fn on_exchange(&mut self, now: Time, entry: &str, Exchange { request, response }: &Exchange) {
         match self.rules.check(request) {
             None => self.polls.want(now),
             Some(OutboxRequest::Poll(observed)) => {
-                self.on_listing(now, response);
+                let clock = Entry::parse(entry).map(|entry| entry.time).unwrap_or_default();
+                self.on_listing(Moment { now, clock }, response);
                 if let Some((name, observation)) = observed
                     && let Some(call) = self.calls.get_mut(&name)
                     && call.add(&name, observation, &self.rules)
@@ -330,7 +343,9 @@ impl CallSender {
         }
     }
 
-    fn on_listing(&mut self, now: Time, response: &Response) {
+    /// `listed` has the local time at which the listing arrived, and its agreed time.
+    fn on_listing(&mut self, listed: Moment, response: &Response) {
+        let now = listed.now;
         let listing = match Listing::parse(response) {
             Ok(listing) => listing,
             Err(reason) => {
@@ -348,7 +363,7 @@ impl CallSender {
             } else if let Some(name) = CallName::new(destination, id) {
                 let call = known
                     .remove(&name)
-                    .unwrap_or_else(|| ListedCall::new(now, begin, &name, self.rules.committee));
+                    .unwrap_or_else(|| ListedCall::new(listed, begin, &name, self.rules.committee));
                 self.calls.entry(name).or_insert(call);
             } else {
                 problem = Some(format!(

@@ -4,10 +4,10 @@ use super::*;
 use crate::{admit::Proposal, outbox::*};
 use proptest::{prelude::*, test_runner::RngSeed};
 use quorate_crypto::{Membership, VoteKeys};
-use quorate_proof::{PolicyChain, call::CallName};
-use quorate_types::{Exchange, Response, Tally, Time};
+use quorate_proof::{Entry, PolicyChain, call::CallName};
+use quorate_types::{Exchange, Moment, Response, Tally, Time};
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 const SALT: Salt = Salt([1; 16]);
 
@@ -145,7 +145,7 @@ fn turns_if(seconds: u64, happens: impl Fn(u64, &mut CallSender) -> Tally) -> [V
         let mut sender = sender_after(me, 200, &one_call());
         let fetches = |second: &u64| {
             let connected = happens(*second, &mut sender);
-            let requests = sender.step(at_second(*second), UnixMillis(0), &connected);
+            let requests = sender.step(at_second(*second), UnixMillis(second * 1_000), &connected);
             requests.iter().any(|request| matches!(request, OutboxRequest::Fetch(..)))
         };
         Vec::from_iter((0..seconds).filter(fetches))
@@ -209,7 +209,10 @@ fn replicas_take_turns_with_growing_pauses() {
 
 #[test]
 fn an_observation_ends_a_turn_and_the_next_one_has_its_full_length() {
-    for (turn, second, expected) in [(0, 25, [0, 25, 70, 115]), (1, 50, [0, 45, 50, 95])] {
+    // The last observation comes out of turn, and so ends nobody else's.
+    for (turn, second, expected) in
+        [(0, 25, [0, 25, 70, 115]), (1, 50, [0, 45, 50, 95]), (1, 5, [0, 45, 45, 90])]
+    {
         let observed = [poll(Some(observe(in_turn(turn), b"a")), 200, &one_call())];
         let turns = turns_if(140, |now, sender| {
             if now == second {
@@ -229,6 +232,85 @@ fn a_replica_loses_its_turn_only_if_it_is_gone_before_the_call_is_listed() {
         let turns = turns_if(140, |now, _| if now < gone { everyone() } else { others.clone() });
         assert_eq!(turns.map(|seconds| seconds[0]), expected);
     }
+}
+
+/// Returns the seconds in which a replica fetches a call that is listed at the second `listed`. In
+/// the seconds `away`, it is paused or has no links, and sees no listing.
+fn turns_of_returning(me: u16, away: Range<u64>, is_paused: bool, listed: u64) -> Vec<u64> {
+    let mut sender = sender_after(me, 200, &json!({}));
+    let mut listing = poll(None, 200, &one_call());
+    listing.entry = entry_at(UnixMillis(listed * 1_000));
+    let mut turns = Vec::new();
+    for second in 0..500 {
+        let at = Moment::from(at_second(second));
+        if second == if away.contains(&listed) { away.end } else { listed } {
+            sender.on_entries(at.now, Index(1), std::slice::from_ref(&listing));
+        }
+        let is_away = away.contains(&second);
+        if is_away && is_paused {
+            continue;
+        }
+        let connected = if is_away { Tally::new(committee()) } else { everyone() };
+        if !sender.step(at.now, at.clock, &connected).is_empty() {
+            turns.push(second);
+        }
+    }
+    turns
+}
+
+fn entry_at(time: UnixMillis) -> String {
+    let kind = quorate_proof::EntryKind::Policy(Digest::ZERO);
+    let entry =
+        Entry { index: Index(1), epoch: Default::default(), time, state: Digest::ZERO, kind };
+    entry.text()
+}
+
+#[test]
+fn a_replica_that_was_out_of_touch_skips_the_first_round_and_then_shares_the_others_turns() {
+    for is_paused in [false, true] {
+        assert_eq!(turns_of_returning(in_turn(0), 10..25, is_paused, 16), [360]);
+        assert_eq!(turns_of_returning(in_turn(1), 10..25, is_paused, 16), [225, 405]);
+        // It may have missed an observation that has moved the turns up.
+        assert_eq!(turns_of_returning(in_turn(1), 10..25, is_paused, 8), [225, 405]);
+        // Its peers have had the time to notice that it is back.
+        assert_eq!(turns_of_returning(in_turn(0), 10..25, is_paused, 31), [31, 360]);
+    }
+    assert_eq!(turns_of_returning(in_turn(2), 0..0, false, 16), [106, 270]);
+    assert_eq!(turns_of_returning(in_turn(0), 0..25, false, 16), [25, 360], "a start is no outage");
+}
+
+#[test]
+fn an_outage_under_a_wrong_clock_costs_no_turn_after_the_clock_is_corrected() {
+    let mut sender = sender_after(in_turn(0), 200, &json!({}));
+    let next_day = UnixMillis(86_400_000);
+    sender.step(at_second(0), next_day, &everyone());
+    sender.step(at_second(1), next_day, &Tally::new(committee()));
+    sender.step(at_second(2), UnixMillis(2_000), &everyone());
+    sender.step(at_second(5), UnixMillis(5_000), &everyone());
+    let listing = LogItem { entry: entry_at(UnixMillis(8_000)), ..poll(None, 200, &one_call()) };
+    sender.on_entries(at_second(8), Index(1), &[listing]);
+    let requests = sender.step(at_second(8), UnixMillis(8_000), &everyone());
+    assert!(matches!(requests[..], [OutboxRequest::Fetch(..)]), "{requests:?}");
+}
+
+#[test]
+fn a_refusal_counts_only_once_it_has_lasted_for_a_round() {
+    let mut sender = sender_after(in_turn(3), 200, &one_call());
+    let refusal = ReceiverReply { status: 403, body: None, retry_after: None };
+    let mut turns = Vec::new();
+    for second in 0..800 {
+        // This clock puts the replica's second turn right after its first.
+        let (now, clock) = (at_second(second), UnixMillis((second + 135) * 1_000));
+        match sender.step(now, clock, &everyone())[..] {
+            [OutboxRequest::Fetch(..)] => {
+                turns.push(second);
+                sender.on_reply(now, &name(0), &CallOptions::default(), &refusal);
+            }
+            [OutboxRequest::Poll(Some(_))] => break,
+            _ => {}
+        }
+    }
+    assert_eq!(turns, [135, 180, 540]);
 }
 
 #[test]
@@ -263,19 +345,20 @@ fn attempts_with(
     statuses: &[u16],
     retry_after: Option<Duration>,
 ) -> (Option<usize>, CallSender) {
-    let mut sender = sender_after(0, 200, &one_call());
+    let mut sender = sender_after(in_turn(0), 200, &one_call());
     let options = CallOptions::of(&Response::new(200).with_field(option.0, option.1)).unwrap();
     let (alone, mut now) = (Tally::new(committee()), Time(0));
     for (count, status) in (1..).zip(statuses) {
         now = now.plus(Duration::from_secs(900));
-        assert!(matches!(sender.step(now, UnixMillis(0), &alone)[..], [OutboxRequest::Fetch(..)]));
+        let clock = Moment::from(now).clock;
+        assert!(matches!(sender.step(now, clock, &alone)[..], [OutboxRequest::Fetch(..)]));
         sender.on_reply(
             now,
             &name(0),
             &options,
             &ReceiverReply { status: *status, body: None, retry_after },
         );
-        if !sender.step(now, UnixMillis(0), &alone).is_empty() {
+        if !sender.step(now, clock, &alone).is_empty() {
             return (Some(count), sender);
         }
     }
@@ -390,7 +473,7 @@ fn after_an_outage_each_replica_waits_for_its_own_turn() {
     let fetching = |second: u64| {
         let fetches = |me: &u16| {
             let mut sender = sender_after(*me, 200, &one_call());
-            !sender.step(at_second(second), UnixMillis(0), &everyone()).is_empty()
+            !sender.step(at_second(second), UnixMillis(second * 1_000), &everyone()).is_empty()
         };
         Vec::from_iter((0..4).filter(fetches))
     };

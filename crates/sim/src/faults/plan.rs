@@ -190,13 +190,6 @@ impl Plan {
             && (self.roles.clocks.is_empty() || self.roles.clocks_fixed)
     }
 
-    /// Returns whether any fault is planned, at a fixed time or during a change of members.
-    pub(crate) fn has_faults(&self) -> bool {
-        let mut during_changes =
-            self.changes.iter().flat_map(|change| [&change.at_end_slot, &change.at_proof]);
-        !self.faults.is_empty() || during_changes.any(|faults| !faults.is_empty())
-    }
-
     /// Returns how many faulty replicas the engine tolerates.
     #[must_use]
     pub fn faults_max(&self) -> usize {

@@ -1,6 +1,7 @@
 //! Drives each replica's sender of calls, and plays the receivers, which fail until the run heals.
 
 mod byzantine;
+mod overlaps;
 mod promises;
 mod service;
 
@@ -31,6 +32,7 @@ const STALL_MS_MAX: u64 = 60_000;
 pub(super) struct Calls {
     senders: BTreeMap<MachineId, Sender>,
     history: CallHistory,
+    attempts: overlaps::Attempts,
 }
 
 /// A process's sender, and what its driver holds.
@@ -91,9 +93,10 @@ impl World {
 
     pub(super) fn step_calls(&mut self) {
         self.read_calls();
+        let in_touch = self.machines_in_touch();
         for id in self.layout.all() {
             if self.machines[id.position()].process.is_some() {
-                self.step_sender(id);
+                self.step_sender(id, &in_touch);
             }
         }
         self.schedule(self.now.plus(STEP), Event::Calls);
@@ -126,14 +129,32 @@ impl World {
         }
     }
 
-    fn step_sender(&mut self, id: MachineId) {
-        let (now, cluster) = (self.now, self.cluster_of(id));
-        let is_running = |it: MachineId| self.machines[it.position()].process.is_some();
-        let running = self.layout.all().filter(|it| is_running(*it));
-        let connected = Tally::of(
-            cluster.committee,
-            running.filter_map(|it| cluster.id_of(self.replica_of(it))),
-        );
+    /// Returns the machines that reach a quorum. All others agree that the rest are gone, because
+    /// no turns can keep replicas apart that disagree about a link.
+    fn machines_in_touch(&self) -> Vec<MachineId> {
+        let is_running = |id: &MachineId| self.machines[id.position()].process.is_some();
+        let running = Vec::from_iter(self.layout.all().filter(is_running));
+        let reaches_quorum = |id: &MachineId| {
+            let is_linked =
+                |peer: &&MachineId| !self.transport.is_cut(id.position(), peer.position());
+            self.tally_at(*id, running.iter().filter(is_linked)).is_quorum()
+        };
+        running.iter().copied().filter(reaches_quorum).collect()
+    }
+
+    fn connected_to(&self, id: MachineId, in_touch: &[MachineId]) -> Tally {
+        self.tally_at(id, if in_touch.contains(&id) { in_touch } else { &[] }.iter())
+    }
+
+    fn tally_at<'a>(&self, id: MachineId, peers: impl Iterator<Item = &'a MachineId>) -> Tally {
+        let cluster = self.cluster_of(id);
+        Tally::of(cluster.committee, peers.filter_map(|peer| cluster.id_of(self.replica_of(*peer))))
+    }
+
+    fn step_sender(&mut self, id: MachineId, in_touch: &[MachineId]) {
+        let now = self.now;
+        let connected = self.connected_to(id, in_touch);
+        let is_ready = self.machines[id.position()].ready;
         let is_byzantine = self.is_byzantine(self.replica_of(id)) && self.is_adversary_active();
         let clock = Cluster::clock(now, self.machines[id.position()].skew_ms);
         let Some(Sender { sender, replies, responses, .. }) = self.calls.senders.get_mut(&id)
@@ -147,7 +168,11 @@ impl World {
         let deliveries = Vec::from_iter(due.filter_map(|(_, fetch, proven)| {
             sender.on_fetched(&fetch.name, proven, now.since(fetch.began))
         }));
-        let requests = sender.step(now, clock, &connected);
+        let mut requests = Vec::new();
+        if is_ready {
+            requests = sender.step(now, clock, &connected);
+            self.calls.attempts.note_plans(id, sender.listed(), in_touch);
+        }
         for mut delivery in deliveries {
             if !is_byzantine {
                 self.send_call(id, &delivery);
@@ -210,11 +235,7 @@ impl World {
             _ => Duration::ZERO,
         };
         let end = self.now.plus(taken);
-        let is_alone = self.calls.history.check_alone(&delivery.name, self.now, end);
-        if !self.plan.has_faults() && self.plan.all_can_report() {
-            self.outcome.count_checked("calls-alone");
-            self.report(id, is_alone.map_err(|reason| Check::Calls.broken(reason)));
-        }
+        self.check_alone(id, &delivery.name, end);
         if let Some(Sender { responses, .. }) = self.calls.senders.get_mut(&id) {
             let reply = ReceiverReply { status, body: Some(body.into()), retry_after: None };
             responses.push((end, delivery.clone(), reply));

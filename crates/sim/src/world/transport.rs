@@ -253,6 +253,13 @@ impl Transport {
         self.links[index].cuts = self.links[index].cuts.saturating_sub(1);
     }
 
+    /// Whether the link between two machines is cut in either direction.
+    pub(crate) fn is_cut(&self, one: usize, other: usize) -> bool {
+        [(one, other), (other, one)]
+            .iter()
+            .any(|(from, to)| self.links[self.link_index(*from, *to)].cuts > 0)
+    }
+
     /// Returns all directed links that are cut.
     pub(crate) fn cuts(&self) -> impl Iterator<Item = (usize, usize)> {
         let n = self.nodes.len().max(1);

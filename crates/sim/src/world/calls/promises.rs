@@ -14,8 +14,6 @@ pub(super) struct CallHistory {
     settled: BTreeMap<CallName, (Time, CallResult)>,
     /// The bodies that receivers have answered with.
     answers: BTreeMap<CallName, BTreeSet<String>>,
-    /// When each call's last attempt ends.
-    attempt_ends: BTreeMap<CallName, Time>,
 }
 
 impl CallHistory {
@@ -64,19 +62,6 @@ impl CallHistory {
             Some((at, _)) if now.since(*at) > ATTEMPT_TIME => {
                 Err(format!("{name} was settled long ago"))
             }
-            _ => Ok(()),
-        }
-    }
-
-    /// Notes an attempt that lasts until `end`, and checks that it overlaps no earlier one.
-    pub(super) fn check_alone(
-        &mut self,
-        name: &CallName,
-        now: Time,
-        end: Time,
-    ) -> Result<(), String> {
-        match self.attempt_ends.insert(name.clone(), end) {
-            Some(earlier) if now < earlier => Err(format!("two attempts of {name} overlap")),
             _ => Ok(()),
         }
     }
