@@ -297,6 +297,8 @@ ParentOutlivesSplit = "parent-outlives-split",
     TurnTooShort = "turn-too-short",
     /// A replica that was out of touch takes the turn that its peers have given to another.
     ReturnedReplicaSends = "returned-replica-sends",
+    /// While members are down, timeouts no longer cover the distance to a quorum.
+    DistanceIgnoresQuorum = "distance-ignores-quorum",
     /// One observation confirms a result.
     OneObservationConfirms = "one-observation-confirms",
     /// An observation's signature does not name its call.

@@ -141,6 +141,7 @@ impl World {
             count => _ = self.outcome.injected.insert(Behaviour::ExecuteWrongly.name(), count),
         }
         self.check_bounds();
+        self.check_primary_kept();
         let (history, tuning) = (std::mem::take(&mut self.history), self.plan.tuning);
         let tolerance = self.instance_health.tolerance();
         let trace = RunRecord { logs, history, invented, tuning, tolerance };

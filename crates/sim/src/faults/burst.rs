@@ -50,6 +50,9 @@ pub struct Burst {
     /// Whether the gateway is cut off until the time of healing, and must answer soon afterwards.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reconnects: bool,
+    /// Whether the first primary must stay, if the engine's timeouts follow the distance.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_primary: bool,
 }
 
 /// A primary that keeps committing, and must be replaced all the same.
@@ -126,11 +129,14 @@ impl Plan {
 
     /// Draws a burst that takes one uplink 4 to 10 s. A steady link must drain it in three times
     /// that, plus a few timeouts, if one request's copies fit into a timeout. In one seed of eight,
-    /// a gateway is cut off instead.
+    /// a gateway is cut off instead, and in another one members are distant and down.
     #[must_use]
     pub fn draw_burst(seed: u64, size: CommitteeSize) -> Self {
         if seed % 8 == 7 {
             return Self::with_cut_gateway(seed, size);
+        }
+        if seed % 8 == 6 && size.sites.is_none() {
+            return Self::with_distant_members_down(seed, size);
         }
         let mut rng = Rng::new(seed.rotate_left(11));
         let (clients, bytes) = rng
@@ -184,6 +190,28 @@ impl Plan {
             healed: at.plus(duration),
             ..plan
         }
+    }
+
+    /// Draws a plan on fast links between distant members, of which f neighbours of the primary are
+    /// down. The members are all far apart, or in two regions.
+    #[must_use]
+    pub fn with_distant_members_down(seed: u64, size: CommitteeSize) -> Self {
+        let mut rng = Rng::new(seed.rotate_left(17));
+        let burst =
+            Burst { bytes: 16_000, gateway: Some(1), keeps_primary: true, ..Burst::default() };
+        let clients = usize::try_from(rng.range(20, 200)).unwrap_or(1);
+        let mut plan = Self::burst(seed, size, clients, 1_000_000_000, burst);
+        if rng.permille(500) {
+            plan = plan.with_delay(Duration::from_millis(rng.range(100, 210)));
+        } else {
+            let regions = Region::farthest_pair().into();
+            plan.network.delay = Delay::Regions { regions, jitter_permille: 20 };
+        }
+        let machines = (2..size.n).step_by(2).take(size.f).map(MachineId).collect();
+        let down = Duration::from_secs(15);
+        plan.faults = vec![(Time(1), Fault::Crash { machines, power: false, down, empty: false })];
+        plan.healed = Time(0).plus(down);
+        plan
     }
 
     /// Returns the plan with this delay between all machines.
@@ -257,6 +285,17 @@ impl World {
     fn delay_forward(&mut self, pause: Duration) -> Duration {
         self.primary_busy_until = self.primary_busy_until.max(self.now).plus(pause);
         self.primary_busy_until.since(self.now)
+    }
+
+    /// Checks that distance alone has not replaced the primary.
+    pub(crate) fn check_primary_kept(&mut self) {
+        let must_stay = self.plan.burst.is_some_and(|burst| burst.keeps_primary)
+            && self.plan.engine.follows_distance();
+        // Engines with counters begin with a change to the first primary's next view.
+        let first_view = if self.plan.engine.has_counters() { self.plan.n.into() } else { 0 };
+        if must_stay && self.outcome.views > first_view {
+            self.fail(Check::Progress.broken("a healthy primary was replaced"));
+        }
     }
 
     /// Checks that neither a faulty primary nor a past cut has delayed a request for long.

@@ -12,7 +12,7 @@ use crate::{
         crash_points,
         swarm::{Mix, Options, catch_panic},
     },
-    world::run,
+    world::{cluster::CommitteeSize, run},
 };
 use quorate_protocol::EngineKind;
 use quorate_types::{
@@ -27,6 +27,7 @@ use std::{
         Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 /// The largest number of seeds to try per bug and plan source.
@@ -75,11 +76,13 @@ pub enum PlanSource {
     Relabels,
     /// A primary censors one client, or is slow.
     Primaries,
+    /// Members are far apart, and f of them are down.
+    Distant,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -100,6 +103,7 @@ impl PlanSource {
         Self::Outbox,
         Self::Relabels,
         Self::Primaries,
+        Self::Distant,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -126,6 +130,7 @@ impl PlanSource {
             Self::Outbox => "outbox",
             Self::Relabels => "relabels",
             Self::Primaries => "primaries",
+            Self::Distant => "distant",
         }
     }
 
@@ -150,6 +155,12 @@ impl PlanSource {
             Self::Splits => plan_of(Mix::Splits),
             Self::Outbox => plan_of(Mix::Outbox),
             Self::Primaries => Plan::with_faulty_primary(seed),
+            Self::Distant => {
+                let size = CommitteeSize::for_engine(3, EngineKind::Hybster);
+                // Links have no slow start here, so only a longer way takes a whole timeout.
+                let plan = Plan::with_distant_members_down(seed, size);
+                plan.with_delay(Duration::from_millis(450)).with_engine(EngineKind::Hybster)
+            }
             Self::Relabels => Plan::draw_with(seed, 4, &[Behaviour::Relabel], true),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),

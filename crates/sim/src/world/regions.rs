@@ -58,6 +58,12 @@ impl Region {
         row.and_then(|row| row.one_way.get(usize::from(to.0))).copied().unwrap_or_default()
     }
 
+    /// Returns the two regions with the longest delay between them.
+    pub(crate) fn farthest_pair() -> [Self; 2] {
+        let pairs = Self::all().flat_map(|from| Self::all().map(move |to| [from, to]));
+        pairs.max_by_key(|[from, to]| from.one_way(*to)).unwrap_or_default()
+    }
+
     /// Assigns regions to `n` replicas round-robin, in the table's order, starting with this one.
     #[must_use]
     pub fn spread(self, n: usize) -> Vec<Self> {

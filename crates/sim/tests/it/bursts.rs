@@ -105,6 +105,19 @@ fn a_burst_between_distant_replicas_is_quick_and_keeps_the_primary() {
 }
 
 #[test]
+fn distant_members_keep_their_primary_while_f_are_down() {
+    for engine in EngineKind::SIMULATED.into_iter().filter(|engine| engine.follows_distance()) {
+        let options = Options { mix: Mix::Burst, engine, real_one_in: 0, ..Options::new(0, 16) };
+        let replicas = Some(if engine.has_counters() { 3 } else { 4 });
+        for seed in [6, 14] {
+            let plan = Options { replicas, ..options.clone() }.plan(seed);
+            assert!(plan.burst.unwrap().keeps_primary);
+            assert_eq!(run(plan).failures, [], "{engine:?}, seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn a_distant_primary_that_censors_or_is_slow_is_replaced() {
     for seed in [0, 1, 3] {
         let outcome = run(Plan::with_faulty_primary(seed).with_delay(Duration::from_millis(150)));
