@@ -148,7 +148,7 @@ pub enum Sync {
         /// The items, with their proof against the map's root.
         page: Box<quorate_service::Page>,
     },
-    /// The sender has no snapshot to offer.
+    /// The sender has no snapshot to offer, or no longer the one whose state was asked for.
     NoSnapshot,
     /// Send only entries from an index on. The sender lacks the hash of the signatures before it.
     AskEntries {

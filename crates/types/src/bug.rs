@@ -299,6 +299,8 @@ ParentOutlivesSplit = "parent-outlives-split",
     ReturnedReplicaSends = "returned-replica-sends",
     /// While members are down, timeouts no longer cover the distance to a quorum.
     DistanceIgnoresQuorum = "distance-ignores-quorum",
+    /// A replica that has dropped a snapshot does not answer requests for its state.
+    DroppedSnapshotSilent = "dropped-snapshot-silent",
     /// One observation confirms a result.
     OneObservationConfirms = "one-observation-confirms",
     /// An observation's signature does not name its call.

@@ -284,6 +284,50 @@ fn a_peer_without_a_snapshot_is_skipped_at_once() {
     assert!(matches!(question, Sync::AskPage { .. }), "the log leads to the same state");
 }
 
+/// Returns a transfer that has stored the log up to a snapshot, and the peer that offered it.
+fn fetching_state(me: ReplicaId) -> (Syncer, ReplicaId) {
+    let (log, last, _) = written(8);
+    let (certificate, own) = (certified(&last), frontier(&log[..1]));
+    let mut syncer = Syncer::new(me, committee(), 4);
+    assert!(syncer.begin(certificate.clone(), &own));
+    let (peer, _) = syncer.next_request().unwrap();
+    syncer.manifest(peer, Manifest { certificate }, &verifier(), &own);
+    let Step::Store(slots) = syncer.page(peer, page_of(&log, 1, log.len() as u64)) else {
+        panic!()
+    };
+    let known = slots.iter().fold(None, |known: Option<Opened>, slot| {
+        open(slot, known.map_or(Signatures::NONE, |known| known.signatures))
+    });
+    syncer.stored(Stored::Opened(known.unwrap()));
+    (syncer, peer)
+}
+
+#[test]
+fn a_learner_asks_another_peer_after_an_offer_that_nobody_served() {
+    let (mut syncer, offered_by) = fetching_state(ReplicaId(4));
+    (0..4).for_each(|_| syncer.retry());
+    let (peer, question) = syncer.next_request().unwrap();
+    assert_eq!(question, Sync::AskManifest);
+    assert_ne!(peer, offered_by);
+}
+
+#[test]
+fn a_dropped_snapshot_costs_each_peer_its_turn_and_the_round_one_tick() {
+    let (mut syncer, _) = fetching_state(ReplicaId(0));
+    for is_last in [false, false, false, true] {
+        let (peer, question) = syncer.next_request().unwrap();
+        assert!(matches!(question, Sync::AskState { .. }), "{question:?}");
+        let other = (1..4).map(ReplicaId).find(|other| *other != peer).unwrap();
+        assert!(matches!(syncer.no_snapshot(other), Step::Idle), "this peer was not asked");
+        assert_eq!(matches!(syncer.no_snapshot(peer), Step::Idle), is_last);
+    }
+    let (peer, question) = syncer.next_request().unwrap();
+    assert_eq!(question, Sync::AskManifest);
+    assert!(matches!(syncer.no_snapshot(peer), Step::Idle), "nobody was asked yet");
+    assert!(syncer.tick());
+    assert!(!syncer.tick());
+}
+
 /// All replicas may have lost the target in a power failure.
 #[test]
 fn a_target_that_nobody_holds_is_given_up_after_one_round() {

@@ -78,11 +78,13 @@ pub enum PlanSource {
     Primaries,
     /// Members are far apart, and f of them are down.
     Distant,
+    /// One of 13 replicas is away for a long time, and Byzantine ones offer it old snapshots.
+    OldOffers,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -104,6 +106,7 @@ impl PlanSource {
         Self::Relabels,
         Self::Primaries,
         Self::Distant,
+        Self::OldOffers,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -131,6 +134,7 @@ impl PlanSource {
             Self::Relabels => "relabels",
             Self::Primaries => "primaries",
             Self::Distant => "distant",
+            Self::OldOffers => "old-offers",
         }
     }
 
@@ -161,6 +165,7 @@ impl PlanSource {
                 let plan = Plan::with_distant_members_down(seed, size);
                 plan.with_delay(Duration::from_millis(450)).with_engine(EngineKind::Hybster)
             }
+            Self::OldOffers => Plan::draw_with(seed, 13, &[Behaviour::OfferOldSnapshots], true),
             Self::Relabels => Plan::draw_with(seed, 4, &[Behaviour::Relabel], true),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),
