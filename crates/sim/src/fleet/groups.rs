@@ -82,6 +82,8 @@ pub(super) fn clusters(config: &FleetConfig) -> Option<Vec<Arc<Cluster>>> {
         if config.warm_up.is_some() {
             // In a saturated run, a proposal may wait for longer than production allows.
             cluster.limits.clock_skew_max = view_timeout;
+            // Budgets count bytes, which no weight scales, so they would throttle only light runs.
+            cluster.limits.has_budgets = false;
         }
         if config.program.is_some_and(|it| !it.has_even_batches) {
             cluster.limits.even_batch_items_min = usize::MAX;

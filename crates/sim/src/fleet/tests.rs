@@ -214,7 +214,9 @@ fn heavy_requests_give_the_rate_of_single_ones_slow() {
         // Responses come in bursts, and one burst can be a tenth of those in the usual 3 s.
         heavy.time_max = BACKLOG + Duration::from_secs(6);
         let single = FleetConfig { weight: NonZero::<u16>::MIN, ..heavy.clone() };
-        let [heavy, single] = [heavy, single].map(|it| it.run().unwrap().requests_per_s());
+        // A weight promises the cost per request. How much the thread idles depends on the bursts.
+        let loads = [heavy, single].map(|config| config.run().unwrap());
+        let [heavy, single] = loads.map(|load| load.requests_per_s() / load.busiest);
         println!("{engine:?}: {heavy}, {single}");
         assert!((0.95..1.05).contains(&(heavy / single)));
     }
