@@ -2,9 +2,9 @@
 //! each kind of test.
 //!
 //! Each kind gets an equal share of the time. Seeds continue where the last campaign on the same
-//! code ended, so the hours add up in one row. Rows about other code are dropped, so the record
-//! describes only the current code. A failure shows in the record and in the exit code, and its
-//! output says how to repeat it.
+//! code ended, so the hours add up in one row. New code begins with new seeds. Rows about other
+//! code are dropped, so the record describes only the current code. A failure shows in the record
+//! and in the exit code, and its output says how to repeat it.
 
 use serde_json::Value;
 use std::{
@@ -28,6 +28,12 @@ const SEEDS_PER_PROCESS: u64 = 5_000;
 /// One in this many seeds signs with Ed25519. The others use MACs, which behave the same. At one in
 /// 30, as in a short swarm, signatures take more time than everything else.
 const REAL_ONE_IN: &str = "300";
+
+/// The distance between the first seeds of two cores. CI's seeds lie below the first of all.
+const SEEDS_PER_CORE: u64 = 1_000_000;
+
+/// How many first seeds there are. Seeds stay short enough to read.
+const CORES_APART: u64 = 1_000_000;
 
 /// The directory of the fuzz targets. It is hidden because they are binaries, which would make
 /// `cargo install --git URL` ask for a package name.
@@ -263,7 +269,13 @@ fn next_seed(record: &str, core: &str, kind: Kind) -> u64 {
     rows.filter(|row| row.get(1) == Some(&core) && row.get(2..4) == Some(&[kind.0, kind.1]))
         .filter_map(|row| Some(row.get(4)?.parse::<u64>().ok()? + row.get(5)?.parse::<u64>().ok()?))
         .max()
-        .unwrap_or(0)
+        .unwrap_or_else(|| first_seed(core))
+}
+
+/// Derives the first seed from the core's hash, so that each change of it meets new seeds.
+fn first_seed(core: &str) -> u64 {
+    let hash = u64::from_str_radix(core, 16).unwrap_or(0);
+    SEEDS_PER_CORE * (1 + hash % CORES_APART)
 }
 
 /// Adds a result to the record, and prints the updated row.
@@ -339,9 +351,16 @@ mod tests {
                       b\tx\tswarm\tpbft\t500\t70\t9\t1\n\
                       c\ty\tswarm\tpbft\t0\t9000\t9\t0\n";
         assert_eq!(next_seed(record, "x", ("swarm", "pbft")), 570);
-        assert_eq!(next_seed(record, "x", ("kill", "pbft")), 0);
-        assert_eq!(next_seed(record, "x", ("swarm", "dqpbft")), 0);
-        assert_eq!(next_seed(record, "z", ("swarm", "pbft")), 0);
+        assert_eq!(next_seed(record, "x", ("kill", "pbft")), first_seed("x"));
+        assert_eq!(next_seed(record, "x", ("swarm", "dqpbft")), first_seed("x"));
+    }
+
+    #[test]
+    fn new_code_begins_with_seeds_that_neither_ci_nor_other_code_has_run() {
+        let first = |core| next_seed("", core, ("swarm", "pbft"));
+        assert_eq!(first("000000000000"), 1_000_000);
+        assert_eq!(first("000000000001"), 2_000_000);
+        assert_eq!(first("ffffffffffff"), 710_656_000_000);
     }
 
     #[test]

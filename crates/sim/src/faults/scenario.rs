@@ -54,6 +54,7 @@ impl Scenario {
         Self::swarm(Mix::Splits, "one seed in which a group splits"),
         Self::swarm(Mix::Outbox, "one seed with calls to other services"),
         Self::swarm(Mix::Burst, "one seed with a burst on slow links"),
+        Self::swarm(Mix::Large, "one seed with 7 to 13 replicas"),
         Self::fixed("calm", "nothing fails", calm),
         Self::fixed("view-change", "the primary is down for a while", view_change),
         Self::fixed("neighbours-down", "the first f primaries are down", neighbours_down),

@@ -16,7 +16,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     num::NonZero,
-    ops::ControlFlow,
+    ops::{ControlFlow, RangeInclusive},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Once,
@@ -32,6 +32,9 @@ const TICK: Duration = Duration::from_millis(200);
 /// Committee sizes, with the percentage of seeds that have each. The smallest is the fastest. With
 /// 5 and 6 replicas a quorum is not 2f + 1.
 const SIZES: [(u16, u64); 7] = [(4, 40), (5, 14), (6, 14), (7, 18), (8, 5), (9, 3), (10, 6)];
+
+/// The committee sizes of [`Mix::Large`]. Some faults show only if a round of all peers is long.
+const LARGE_SIZES: RangeInclusive<u16> = 7..=13;
 
 /// By default, one seed in this many uses real signatures. It takes as long as a hundred others.
 const REAL_ONE_IN: u64 = 30;
@@ -65,11 +68,13 @@ pub enum Mix {
     Outbox,
     /// Clients send more than the links can carry.
     Burst,
+    /// All kinds of faults, with 7 to 13 replicas.
+    Large,
 }
 
 impl Mix {
     /// All mixes.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Swarm,
         Self::Twins,
         Self::Disks,
@@ -81,6 +86,7 @@ impl Mix {
         Self::Splits,
         Self::Outbox,
         Self::Burst,
+        Self::Large,
     ];
 
     /// Returns the value for `--mix`.
@@ -98,6 +104,7 @@ impl Mix {
             Self::Splits => "splits",
             Self::Outbox => "outbox",
             Self::Burst => "burst",
+            Self::Large => "large",
         }
     }
 
@@ -116,12 +123,13 @@ impl Mix {
             Self::Splits => "swarm-splits",
             Self::Outbox => "swarm-outbox",
             Self::Burst => "burst",
+            Self::Large => "swarm-large",
         }
     }
 
     fn draw(self, seed: u64, size: CommitteeSize) -> Plan {
         match self {
-            Self::Swarm => Plan::draw(seed, size),
+            Self::Swarm | Self::Large => Plan::draw(seed, size),
             Self::Twins => Plan::twins(seed, size),
             Self::Burst => Plan::draw_burst(seed, size),
             Self::Disks => Plan::draw_disks(seed, size),
@@ -131,7 +139,7 @@ impl Mix {
             Self::Outbox => match seed % 10 {
                 0 | 5 => Plan::twins(seed, size),
                 1 | 6 => Plan::draw_disks(seed, size),
-                // Attempts must not overlap if nothing fails.
+                // Here no sender is exempt from the check of overlaps.
                 9 => {
                     Plan { faults: Vec::new(), roles: Default::default(), ..Plan::draw(seed, size) }
                 }
@@ -200,6 +208,7 @@ impl Options {
         let n = self.replicas.unwrap_or_else(|| match self.mix {
             Mix::Splits if saved_replicas == 0 && seed % 5 < 3 => 8,
             Mix::Splits => 4 - saved_replicas,
+            Mix::Large => large_size(seed),
             _ => size(seed) - saved_replicas,
         });
         let size = match self.engine.has_sites() {
@@ -370,6 +379,12 @@ fn size(seed: u64) -> u16 {
     SIZES[0].0
 }
 
+/// Draws the number of replicas for a seed of [`Mix::Large`].
+fn large_size(seed: u64) -> u16 {
+    let drawn = Rng::new(seed ^ SIZE_STREAM).below(LARGE_SIZES.len() as u64);
+    LARGE_SIZES.start() + u16::try_from(drawn).unwrap_or(0)
+}
+
 /// Draws a seed's signature scheme.
 fn signatures(seed: u64, real_one_in: u64) -> Signatures {
     match real_one_in > 0 && Rng::new(seed ^ SIGNATURES_STREAM).below(real_one_in) == 0 {
@@ -535,6 +550,20 @@ mod tests {
         assert_eq!(sizes.keys().copied().collect::<Vec<_>>(), [4, 5, 6, 7, 8, 9, 10]);
         assert!((3_800..4_200).contains(&sizes[&4]), "{sizes:?}");
         assert!(sizes[&5] > 1_200 && sizes[&6] > 1_200, "{sizes:?}");
+    }
+
+    #[test]
+    fn the_large_mix_is_the_swarm_with_7_to_13_replicas() {
+        let large = Options { mix: Mix::Large, ..Options::new(0, 1) };
+        let mut sizes = Vec::new();
+        for seed in 0..60 {
+            let plan = large.plan(seed);
+            sizes.push(plan.n);
+            assert_eq!(Options { replicas: Some(plan.n), ..Options::new(0, 1) }.plan(seed), plan);
+        }
+        sizes.sort_unstable();
+        sizes.dedup();
+        assert_eq!(sizes, [7, 8, 9, 10, 11, 12, 13]);
     }
 
     #[test]
