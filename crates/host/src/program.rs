@@ -17,6 +17,7 @@
 //! | `tracer` | answers its system calls with agreed values |
 //! | `clock_file`, `preload`, `request_starts` | give it those values without the tracer |
 //! | [`versions`] | stores its code by hash, with roots, images and variables |
+//! | `store_folder` | holds versions and states, and what is unfinished or damaged |
 //! | `plan`, `port`, `error` | say what to run, where it listens, and why it does not run |
 //! | `rules` | names the rules under which a version runs |
 //! | `messages`, `notices` | what the replica tells the tracer, and the tracer tells operators |
@@ -38,6 +39,7 @@ pub(crate) mod rules;
 mod running;
 pub(crate) mod sandbox;
 pub mod states;
+mod store_folder;
 mod system;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
 mod tracer;

@@ -12,7 +12,7 @@ use quorate_host::{
     agreed::AgreedError,
     program::{Mechanism, states::KeptStates},
 };
-use quorate_node::backup::versions_in;
+use quorate_node::backup::states_in;
 use quorate_replica::retries::Retries;
 use std::{
     path::{Path, PathBuf},
@@ -63,7 +63,8 @@ impl OwnedProgram {
         };
         plan.notices = notice_board(plan.rules().has(Mechanism::Trace), console);
         let mut program = ReplayProgram::new(plan).map_err(failed)?;
-        program.follow(replica, store_in(audited)).map_err(failed)?;
+        let versions = store_in(audited).map(|states| states.versions().clone());
+        program.follow(replica, versions).map_err(failed)?;
         let secret = config.keys().join("common.key");
         let message =
             format!("the program needs {}, and the secrets of earlier epochs", secret.display());
@@ -111,7 +112,7 @@ impl OwnedProgram {
 
 /// Returns the versions and the states of a backup, a data folder or a replica's folder.
 pub(super) fn store_in(audited: &Path) -> Option<KeptStates> {
-    let stores = [versions_in(audited), versions_in(&audited.join("data"))];
+    let stores = [states_in(audited), states_in(&audited.join("data"))];
     stores.into_iter().find(|store| store.path().is_dir())
 }
 

@@ -5,7 +5,7 @@ use crate::{Console, Failure, overlay};
 use quorate_config::Config;
 use quorate_host::program::states::{KeptStates, OpenState, PackedState};
 use quorate_ledger::FileDisk;
-use quorate_node::backup::{self, BackupError, Contents, Copied, Folders, versions_in};
+use quorate_node::backup::{self, BackupError, Contents, Copied, Folders, states_in};
 use std::{
     fs,
     net::TcpStream,
@@ -40,7 +40,7 @@ pub(crate) fn capture(
     dir: &Path,
     console: &Console,
 ) -> Result<(Copied, Contents), Failure> {
-    let store = versions_in(&config.data());
+    let store = states_in(&config.data());
     let is_running =
         TcpStream::connect_timeout(&config.file().listen.operations, POLL_PERIOD).is_ok();
     let announces = store.announces_states(config.file().instance.checkpoint_entries);
@@ -61,7 +61,7 @@ pub(crate) fn capture(
         }
         sleep(if is_running { RETRY_PAUSE } else { POLL_PERIOD });
     };
-    copy_program(&store, &states, &versions_in(dir)).map_err(|error| failure(&error))?;
+    copy_program(&store, &states, &states_in(dir)).map_err(|error| failure(&error))?;
     Ok((copied, contents))
 }
 
@@ -69,7 +69,7 @@ fn wait_for_signatures(config: &Config, store: &KeptStates) {
     let is_signed =
         |state: &PackedState| store.signatures(state).verify(state, config.policy()).is_some();
     let began = Instant::now();
-    while !store.states().iter().any(is_signed) && began.elapsed() < SIGNING_TIMEOUT {
+    while !store.offered().iter().any(is_signed) && began.elapsed() < SIGNING_TIMEOUT {
         sleep(POLL_PERIOD);
     }
 }
@@ -118,6 +118,6 @@ fn copy_program(
     to: &KeptStates,
 ) -> Result<(), BackupError> {
     states.iter().try_for_each(|state| to.put_state(state))?;
-    from.copy_versions_to(to)?;
-    Ok(from.copy_first_to(to)?)
+    from.versions().copy_versions_to(to.versions())?;
+    Ok(from.versions().copy_first_to(to.versions())?)
 }

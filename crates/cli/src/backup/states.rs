@@ -11,7 +11,7 @@ use quorate_host::{
     program::states::{KeptStates, PackedState, StateFile},
 };
 use quorate_ledger::Log;
-use quorate_node::backup::{BackupError, Contents, Folders, versions_in};
+use quorate_node::backup::{BackupError, Contents, Folders, states_in};
 use quorate_proof::Entry;
 use quorate_types::{Digest, Index, ReplicaId, UnixMillis};
 use serde::Serialize;
@@ -48,7 +48,7 @@ impl fmt::Display for StateReport {
 
 impl BackupStates {
     pub(crate) fn new(dir: &Path, contents: Contents, service: &str) -> Self {
-        Self { contents, store: versions_in(dir), has_instance: is_external(service) }
+        Self { contents, store: states_in(dir), has_instance: is_external(service) }
     }
 
     fn signers(&self, state: &PackedState) -> Option<Vec<ReplicaId>> {
@@ -61,12 +61,12 @@ impl BackupStates {
     }
 
     pub(crate) fn reports(&self) -> Vec<StateReport> {
-        self.store.states().iter().map(|state| self.report(state)).collect()
+        self.store.offered().iter().map(|state| self.report(state)).collect()
     }
 
     /// Checks that the last head can be reached, if need be from a state without signatures.
     pub(crate) fn check_reach(&self) -> Result<(), BackupError> {
-        self.contents.check_reach(self.has_instance.then_some(&self.store.states()))
+        self.contents.check_reach(self.has_instance.then_some(&self.store.offered()))
     }
 
     /// Returns the newest signed state, or `None` if a recovery can do without a state.
@@ -75,11 +75,11 @@ impl BackupStates {
         let is_usable = |state: &PackedState| {
             self.contents.continues(state.next.0) && self.signers(state).is_some()
         };
-        let Some(state) = self.store.states().into_iter().rfind(is_usable) else {
+        let Some(state) = self.store.offered().into_iter().rfind(is_usable) else {
             let claims_signers = |state: &PackedState| {
                 self.signers(state).is_none() && self.store.signatures(state).0.len() > 1
             };
-            let missing = if self.store.states().iter().any(claims_signers) {
+            let missing = if self.store.offered().iter().any(claims_signers) {
                 "signed state of the program (one has invalid signatures, and may be altered)"
             } else {
                 "signed state of the program"
@@ -177,14 +177,14 @@ impl BackupStates {
     }
 
     pub(crate) fn warn_of_missing_versions(&self, state: Option<&StateFile>, console: &Console) {
-        let first = if state.is_none() { self.store.stored_first() } else { None };
+        let first = if state.is_none() { self.store.versions().stored_first() } else { None };
         for version in self.needed_versions(state).into_iter().chain(first) {
-            for (option, hash) in self.store.missing_inputs(&version) {
+            for (option, hash) in self.store.versions().missing_inputs(&version) {
                 let warning =
                     format!("the backup lacks {hash}; `quorate deploy {option}` can supply it");
                 console.warning(DEPLOY_MISSING, &warning);
             }
-            if !self.store.contains(&version) {
+            if !self.store.versions().contains(&version) {
                 let warning = format!(
                     "the backup lacks the version {version}; `quorate deploy` can supply it"
                 );

@@ -213,10 +213,9 @@ impl Recover {
         console: &Console,
     ) -> Result<(), Failure> {
         let Some((plan, given)) = old.program().zip(member.program.as_ref()) else { return Ok(()) };
-        let deployed =
-            states.contents.deployed.last().and_then(|(_, version)| {
-                states.store.interval_of(version, plan.checkpoint_entries)
-            });
+        let deployed = states.contents.deployed.last().and_then(|(_, version)| {
+            states.store.versions().interval_of(version, plan.checkpoint_entries)
+        });
         let interval = deployed.or(plan.checkpoint_entries).unwrap_or(0);
         if let Some(warning) =
             quorate_config::joint::change::restart::recovery_warning(old, interval > 0)
@@ -229,8 +228,13 @@ impl Recover {
         Preamble { root: rules.root, env_file: rules.env_file, .. } = given.rules();
         let command = rules.join(line.as_ref().unwrap_or(&given.run));
         let own = first_version::hash(&command, member.first_files().as_deref())?.version;
-        first_version::with_backup(own, &command, &states.store, &states.contents.deployed)
-            .enforce(self.own.other_first_version, console)?;
+        first_version::with_backup(
+            own,
+            &command,
+            states.store.versions(),
+            &states.contents.deployed,
+        )
+        .enforce(self.own.other_first_version, console)?;
         if let (Some(files), Ok(backup)) = (&given.files, self.from.canonicalize())
             && files.starts_with(backup)
         {
@@ -240,7 +244,7 @@ impl Recover {
         }
         let saved = (!self.own.names_program()).then(|| old.folder());
         let needed = states.needed_versions(state.as_ref());
-        for warning in unhashed_warnings(&states.store, own, saved, needed) {
+        for warning in unhashed_warnings(states.store.versions(), own, saved, needed) {
             console.warning("version-unhashed", &warning);
         }
         Ok(())
@@ -272,8 +276,13 @@ impl Recover {
             ));
         }
         recovery.save_secrets(&config).map_err(|it| failure(&it))?;
-        backup::restore(&config, &source.from, &source.states.store, source.state.as_ref())
-            .map_err(|it| backup_failure(&it))?;
+        backup::restore(
+            &config,
+            &source.from,
+            source.states.store.versions(),
+            source.state.as_ref(),
+        )
+        .map_err(|it| backup_failure(&it))?;
         crate::files::give_to_owner(&config.data(), &config.keys(), console)?;
         Ok(config)
     }

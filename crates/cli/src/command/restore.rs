@@ -119,7 +119,7 @@ impl Restore {
             first_version::with_backup(
                 own.version,
                 &plan.command,
-                &states.store,
+                states.store.versions(),
                 &states.contents.deployed,
             )
             .enforce(true, console)?;
@@ -131,8 +131,8 @@ impl Restore {
                 None
             }
         };
-        let copied =
-            backup::restore(config, &from, &states.store, state.as_ref()).map_err(failed)?;
+        let copied = backup::restore(config, &from, states.store.versions(), state.as_ref())
+            .map_err(failed)?;
         ReplaySettings::restore(&self.backup, config);
         Ok(copied)
     }

@@ -14,6 +14,7 @@ use crate::{
             KeptStates, NextState, PackedState, StartPoint, kept_layer::KeptLayer,
             served::ServedFiles,
         },
+        versions::ProgramVersions,
     },
     status::{
         full_disk::{DiskMargin, is_server_error},
@@ -61,7 +62,7 @@ pub struct SequencerHost {
     stop: Arc<watch::Sender<()>>,
     /// The channel closes when the thread has ended.
     ended: watch::Receiver<()>,
-    versions: KeptStates,
+    states: KeptStates,
     disk: DiskMargin,
 }
 
@@ -89,8 +90,8 @@ impl SequencerHost {
         versions_of: Option<PathBuf>,
         on_event: Arc<dyn Fn(HostEvent) + Send + Sync>,
     ) -> io::Result<Self> {
-        let versions = KeptStates::beside(&plan.home);
-        versions.open().map_err(io::Error::other)?;
+        let states = KeptStates::beside(&plan.home);
+        states.open().map_err(io::Error::other)?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, queue) = unbounded_channel();
         let ((stop, mut stopping), (running, ended)) = (watch::channel(()), watch::channel(()));
@@ -102,14 +103,14 @@ impl SequencerHost {
             process: Program::new(plan.clone()),
             plan,
             rules,
-            versions: versions.clone(),
-            source: versions_of.as_deref().map(KeptStates::beside),
+            states: states.clone(),
+            source: versions_of.as_deref().map(ProgramVersions::beside),
             start: None,
             client: None,
             files: Files::Unknown,
             next_start: Instant::now(),
             saving: SaveAttempts::default(),
-            checks: FileChecks::new(versions.clone()),
+            checks: FileChecks::new(states.clone()),
         };
         thread::Builder::new().name("instance".into()).spawn(move || {
             runtime.block_on(async {
@@ -123,7 +124,7 @@ impl SequencerHost {
             drop(runtime);
             drop(running);
         })?;
-        Ok(Self { work, stop: Arc::new(stop), ended, versions, disk })
+        Ok(Self { work, stop: Arc::new(stop), ended, states, disk })
     }
 
     /// Queues a job. A [`HostEvent::Instance`] reports its end.
@@ -155,8 +156,8 @@ impl SequencerHost {
     }
 
     /// Returns the store to which a deployment adds its version.
-    pub fn versions(&self) -> KeptStates {
-        self.versions.clone()
+    pub fn versions(&self) -> ProgramVersions {
+        self.states.versions().clone()
     }
 
     /// Returns the free space that the program's disk must have.
@@ -183,7 +184,7 @@ async fn serve(
     mut queue: UnboundedReceiver<Work>,
     on_event: &(dyn Fn(HostEvent) + Send + Sync),
 ) {
-    let (versions, mut held) = (instance.versions.clone(), None);
+    let (states, mut held) = (instance.states.clone(), None);
     loop {
         let work = match held.take() {
             Some(work) => Some(work),
@@ -198,10 +199,10 @@ async fn serve(
         };
         match work {
             None => return,
-            Some(Work::Part(part)) => write_part(&versions, part),
+            Some(Work::Part(part)) => write_part(&states, part),
             Some(Work::Confirm(accepted)) => instance.confirm_files(accepted).await,
             Some(Work::Adopt(state)) => {
-                let adopted = adopt(&versions, state).await;
+                let adopted = adopt(&states, state).await;
                 // The program may have started from files that were just replaced. A switch must
                 // not keep what it made of them.
                 instance.start.take_if(|_| adopted.is_some());
@@ -215,7 +216,7 @@ async fn serve(
                         biased;
                         event = &mut job => break event,
                         Some(work) = queue.recv(), if held.is_none() => match work {
-                            Work::Part(part) => write_part(&versions, part),
+                            Work::Part(part) => write_part(&states, part),
                             other => held = Some(other),
                         },
                     }
@@ -226,17 +227,17 @@ async fn serve(
     }
 }
 
-fn write_part(versions: &KeptStates, Part { from, bytes, permit }: Part) {
+fn write_part(states: &KeptStates, Part { from, bytes, permit }: Part) {
     // The hash shows the gap when the file is adopted.
-    if let Err(error) = versions.write_fetched_part(from, &bytes) {
+    if let Err(error) = states.write_fetched_part(from, &bytes) {
         warn!(%error, code = "program-files", "a part of a fetched checkpoint was not written");
     }
     drop(permit);
 }
 
-async fn adopt(versions: &KeptStates, state: PackedState) -> Option<(Index, Bytes)> {
-    let versions = versions.clone();
-    match run_blocking(move || versions.adopt_by_position(&state)).await {
+async fn adopt(states: &KeptStates, state: PackedState) -> Option<(Index, Bytes)> {
+    let states = states.clone();
+    match run_blocking(move || states.adopt_by_position(&state)).await {
         Ok(Some((entry, layer))) => {
             info!(%entry, position = %layer.position, "fetched the instance's state");
             Some((entry, layer.state.into()))
@@ -268,9 +269,9 @@ struct SequencerInstance {
     /// The program as it is configured.
     plan: ProgramPlan,
     rules: CallRules,
-    versions: KeptStates,
+    states: KeptStates,
     /// The store of the replica from which versions are copied.
-    source: Option<KeptStates>,
+    source: Option<ProgramVersions>,
     /// The point from which the program was last started, or failed to start.
     start: Option<StartPoint>,
     process: Program,
@@ -301,7 +302,7 @@ impl SequencerInstance {
                 }
                 self.problem.clone_from(&problem);
                 let version = self.start.as_ref().map(|start| start.version);
-                InstanceEvent::Restarted { next: self.versions.kept_position(), version, problem }
+                InstanceEvent::Restarted { next: self.states.kept_position(), version, problem }
             }
             InstanceJob::Call { call, is_ahead } => {
                 InstanceEvent::Answered(self.call(&call, is_ahead).await)
@@ -364,16 +365,16 @@ impl SequencerInstance {
         run_blocking(move || served.set_aside()).await?;
         sleep_until(self.next_start).await;
         self.next_start = Instant::now() + START_INTERVAL;
-        let (versions, source) = (self.versions.clone(), self.source.clone());
+        let (states, source) = (self.states.clone(), self.source.clone());
         let (plan, previous) = (self.plan.clone(), self.start.take());
         let is_first = previous.is_none();
-        let find = move |previous| find_start(&versions, source.as_ref(), &plan, previous);
+        let find = move |previous| find_start(&states, source.as_ref(), &plan, previous);
         let start = self.start.insert(self.checks.find_start(previous, find).await?);
         if is_first {
-            report::warn_of_old_rules(&self.versions, &start.version);
+            report::warn_of_old_rules(self.states.versions(), &start.version);
         }
         self.files = Files::Unused;
-        let plan = self.versions.plan(start, &self.plan);
+        let plan = self.states.plan(start, &self.plan);
         self.process = Program::new(plan.ok_or(StateLoss::MissingVersion(start.version))?);
         self.checks.on_start();
         let endpoint = self.process.restart().await?;
@@ -439,8 +440,8 @@ impl SequencerInstance {
         self.client = None;
         let files = std::mem::replace(&mut self.files, Files::Unknown);
         // An adopted checkpoint may have replaced the state from which the program started.
-        let start = self.start.clone().filter(|start| self.versions.is_newest(start));
-        let is_newer = next > self.versions.kept_position();
+        let start = self.start.clone().filter(|start| self.states.is_newest(start));
+        let is_newer = next > self.states.kept_position();
         let Some(start) = start.filter(|_| is_newer && files != Files::Unknown) else {
             self.process.stop().await;
             return Ok(());
@@ -451,8 +452,8 @@ impl SequencerInstance {
             .await?;
         let (version, layer) = (version.unwrap_or(start.version), Some(KeptLayer::at(next)));
         let state = NextState { next: Index(next.0), time, version, layer };
-        let (versions, home) = (self.versions.clone(), self.plan.home.clone());
-        run_blocking(move || versions.switch(&home, &start, files == Files::Used, &state)).await?;
+        let (states, home) = (self.states.clone(), self.plan.home.clone());
+        run_blocking(move || states.switch(&home, &start, files == Files::Used, &state)).await?;
         self.checks.on_switch();
         // The limit is for a program that fails. It would slow down a sequencer that catches up.
         self.next_start = Instant::now();
@@ -462,13 +463,13 @@ impl SequencerInstance {
 
 /// Returns the point from which the program starts, and copies its version from `source`.
 fn find_start(
-    versions: &KeptStates,
-    source: Option<&KeptStates>,
+    states: &KeptStates,
+    source: Option<&ProgramVersions>,
     plan: &ProgramPlan,
     previous: Option<StartPoint>,
 ) -> Result<StartPoint, FilesError> {
-    let Some(source) = source else { return versions.refresh_start_point(previous, plan) };
-    let start = versions.refresh_start_point(previous, &source.first_plan(plan))?;
-    versions.copy_version(source, &start.version)?;
+    let Some(source) = source else { return states.refresh_start_point(previous, plan) };
+    let start = states.refresh_start_point(previous, &source.first_plan(plan))?;
+    states.versions().copy_version(source, &start.version)?;
     Ok(start)
 }

@@ -1,6 +1,11 @@
 //! Tells operators under which rules a version runs, and what its checkpoints may lose.
 
-use super::{Preamble, notices::Notices, states::KeptStates, versions::NOTICES_FILE};
+use super::{
+    Preamble,
+    notices::Notices,
+    states::KeptStates,
+    versions::{NOTICES_FILE, ProgramVersions},
+};
 use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
 use quorate_types::Digest;
 use std::fs;
@@ -27,57 +32,63 @@ const EDITION_2_REASON: &str = "checkpoints lose files named *.pid, and can keep
     upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
 
 /// Logs a warning if a version that starts has outdated rules.
-pub(crate) fn warn_of_old_rules(store: &KeptStates, version: &Digest) {
-    for ProgramWarning { code, reason } in store.rules_of(version).iter().flat_map(outdated) {
+pub(crate) fn warn_of_old_rules(versions: &ProgramVersions, version: &Digest) {
+    for ProgramWarning { code, reason } in versions.rules_of(version).iter().flat_map(outdated) {
         warn!(code, "{reason}");
     }
 }
 
 /// Records and logs why the program has not saved at the last switch. Gateways publish the
 /// reason, so it must not quote the program.
-pub(crate) fn note_not_saved(store: &KeptStates, reason: &str) {
+pub(crate) fn note_not_saved(versions: &ProgramVersions, reason: &str) {
     warn!(code = NOT_SAVED, "{reason}");
     // The file only feeds the status, so its errors must not fail the switch.
-    let _ = fs::write(store.path().join(NOT_SAVED_FILE), reason);
+    let _ = fs::write(versions.path().join(NOT_SAVED_FILE), reason);
 }
 
 /// Records that a version has saved without an error.
-pub(crate) fn note_clean_stop(store: &KeptStates, version: &Digest) {
+pub(crate) fn note_clean_stop(versions: &ProgramVersions, version: &Digest) {
     // The next switch repeats both.
-    let _ = fs::remove_file(store.path().join(NOT_SAVED_FILE));
-    let _ = fs::File::create_new(store.folder(version).join(CLEAN_STOP_FILE));
+    let _ = fs::remove_file(versions.path().join(NOT_SAVED_FILE));
+    let _ = fs::File::create_new(versions.folder(version).join(CLEAN_STOP_FILE));
 }
 
 /// Whether a version has ever done so here.
-pub(crate) fn has_stopped_cleanly(store: &KeptStates, version: &Digest) -> bool {
-    store.folder(version).join(CLEAN_STOP_FILE).exists()
+pub(crate) fn has_stopped_cleanly(versions: &ProgramVersions, version: &Digest) -> bool {
+    versions.folder(version).join(CLEAN_STOP_FILE).exists()
 }
 
-fn has_files(store: &KeptStates, version: &Digest) -> bool {
-    fs::read_dir(store.folder(version).join("files")).is_ok_and(|mut files| files.next().is_some())
+fn has_files(versions: &ProgramVersions, version: &Digest) -> bool {
+    fs::read_dir(versions.folder(version).join("files"))
+        .is_ok_and(|mut files| files.next().is_some())
 }
 
 /// Returns what a status page says about the running version.
-pub fn status(store: &KeptStates, version: Option<Digest>, audience: Audience) -> ProgramRules {
-    let rules = version.and_then(|it| store.rules_of(&it));
-    let not_saved = fs::read_to_string(store.path().join(NOT_SAVED_FILE)).ok();
+pub fn status(
+    versions: &ProgramVersions,
+    version: Option<Digest>,
+    audience: Audience,
+) -> ProgramRules {
+    let rules = version.and_then(|it| versions.rules_of(&it));
+    let not_saved = fs::read_to_string(versions.path().join(NOT_SAVED_FILE)).ok();
     let not_saved = not_saved.map(|reason| warning(NOT_SAVED, &reason));
     let notices =
-        version.iter().flat_map(|it| Notices::read(&store.folder(it).join(NOTICES_FILE)).0);
+        version.iter().flat_map(|it| Notices::read(&versions.folder(it).join(NOTICES_FILE)).0);
     let mut warnings: Vec<_> = rules.iter().flat_map(outdated).chain(not_saved).collect();
     warnings.extend(notices.filter_map(|notice| notice.warning(audience)));
     warnings.dedup();
-    warnings.extend(store.damage_warnings().chain(store.repair_warning()));
+    warnings.extend(versions.damage_warning());
+    warnings.extend(KeptStates::of(versions.clone()).warnings());
     let rules = rules.unwrap_or_default();
     let dropped = rules.volatile.iter().flatten().map(|name| format!("--volatile-field {name}"));
     let replace = rules.replace.iter().flatten().map(ToString::to_string).chain(dropped).collect();
-    let first = store.first_hashes();
+    let first = versions.first_hashes();
     ProgramRules {
         first_version: first.map(|first| first.version.to_string()),
         first_files: first.map(|first| first.files.to_string()),
         agree: rules.names(),
         checkpoint_entries: None,
-        has_files: version.is_some_and(|version| has_files(store, &version)),
+        has_files: version.is_some_and(|version| has_files(versions, &version)),
         edition_max: Preamble::NEWEST.edition,
         replace,
         warnings,

@@ -162,7 +162,7 @@ impl Sandbox {
         let root = plan
             .rules()
             .root_hash()
-            .map(|root| ProgramVersions::beside(&plan.home).root_folder(&root));
+            .map(|root| ProgramVersions::beside(&plan.home).roots().folder(&root));
         let linked = plan.secret_folders.link_targets(&plan.home)?;
         Ok(Self {
             is_equal: plan.rules().has(Mechanism::Namespaces),

@@ -57,6 +57,7 @@ mod packed;
 mod repair;
 mod retire;
 pub(crate) mod served;
+mod spare;
 mod stamps;
 mod start;
 mod switch;
@@ -72,11 +73,13 @@ pub(crate) use switch::NextState;
 use super::{
     FilesError,
     files::{Holes, remove, sync_all},
-    versions::{ProgramVersions, UNFINISHED_PREFIX},
+    store_folder::{StoreFolder, UNFINISHED_PREFIX},
+    versions::ProgramVersions,
 };
 use crate::text::parse_digest;
 use kept_layer::KeptLayer;
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
+use quorate_gateway::ProgramWarning;
 use quorate_rollup::units::Position;
 use quorate_system::{
     files::{ignore_not_found, make_folder, rename, sync_parent, write},
@@ -88,7 +91,6 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io,
-    ops::Deref,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Mutex,
@@ -116,22 +118,42 @@ const FETCH_FILE: &str = "unfinished-state";
 /// The folder into which that file is unpacked.
 const UNPACK_FOLDER: &str = "unfinished-kept";
 
-/// The kept states in a store. It also offers the store's versions, which know nothing of states.
+/// The kept states in a store. Only this handle can delete the program's data.
 #[derive(Clone, Debug)]
-pub struct KeptStates(ProgramVersions);
-
-impl Deref for KeptStates {
-    type Target = ProgramVersions;
-
-    fn deref(&self) -> &ProgramVersions {
-        &self.0
-    }
+pub struct KeptStates {
+    store: StoreFolder,
+    versions: ProgramVersions,
 }
 
 impl KeptStates {
     /// Returns the states next to a program's private folder.
     pub fn beside(home: &Path) -> Self {
-        Self(ProgramVersions::beside(home))
+        Self::of(ProgramVersions::beside(home))
+    }
+
+    pub(super) fn of(versions: ProgramVersions) -> Self {
+        Self { store: versions.store.clone(), versions }
+    }
+
+    /// Returns the versions in the same store. They know nothing of states.
+    pub fn versions(&self) -> &ProgramVersions {
+        &self.versions
+    }
+
+    /// Returns the store's folder.
+    pub fn path(&self) -> &Path {
+        self.store.path()
+    }
+
+    /// Removes the partial versions and states that a crash left. The replica calls this when it
+    /// starts, before it fetches anything.
+    pub(crate) fn remove_unfinished(&self) {
+        self.store.remove_unfinished();
+    }
+
+    /// Returns the warnings about states that lie aside.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = ProgramWarning> {
+        self.damage_warning().into_iter().chain(self.repair_warning())
     }
 
     /// Creates a sequencer's store, or removes what a crash left in it.
@@ -149,7 +171,10 @@ impl KeptStates {
     }
 
     fn all_kept(&self) -> impl Iterator<Item = PathBuf> + '_ {
-        self.names().filter(|name| name.starts_with(KEPT_PREFIX)).map(|name| self.path().join(name))
+        self.store
+            .names()
+            .filter(|name| name.starts_with(KEPT_PREFIX))
+            .map(|name| self.path().join(name))
     }
 
     /// Returns whether the kept state replaces every entry before `next`.
@@ -172,8 +197,8 @@ impl KeptStates {
         self.newest().is_some()
     }
 
-    /// Returns the packed states of this replica, the oldest first.
-    pub fn states(&self) -> Vec<PackedState> {
+    /// Returns the packed states that this replica offers, the oldest first.
+    pub fn offered(&self) -> Vec<PackedState> {
         let read = |name: &str| {
             let ((next, digest), path) = (parse_name(name)?, self.path().join(name));
             let bytes = if is_layout(&path) {
@@ -185,7 +210,7 @@ impl KeptStates {
             };
             Some(PackedState { next, digest, bytes })
         };
-        let mut states: Vec<_> = self.names().filter_map(|name| read(&name)).collect();
+        let mut states: Vec<_> = self.store.names().filter_map(|name| read(&name)).collect();
         states.sort_unstable();
         states.dedup();
         states
@@ -224,7 +249,9 @@ impl KeptStates {
 
     /// Removes the layouts whose folders are gone, as after a downgrade.
     pub(super) fn forget_lost_states(&self) {
-        for path in self.names().map(|name| self.path().join(name)).filter(|path| is_layout(path)) {
+        for path in
+            self.store.names().map(|name| self.path().join(name)).filter(|path| is_layout(path))
+        {
             if let Ok(layout) = Layout::open(&path, self.path())
                 && matches!(layout.folder.try_exists(), Ok(false))
             {
@@ -242,7 +269,7 @@ impl KeptStates {
     /// Stores the layout in `to`, and opens the state.
     fn pack_newest_into(&self, to: &Path) -> Result<Option<(PackedState, StateBytes)>, FilesError> {
         let Some((manifest, folder)) = self.newest() else { return Ok(None) };
-        if self.states().iter().any(|state| state.next >= manifest.next) {
+        if self.offered().iter().any(|state| state.next >= manifest.next) {
             return Ok(None);
         }
         let (_lock, to_error) = (lock_folder(&folder)?, FilesError::at(&folder));
@@ -260,7 +287,7 @@ impl KeptStates {
     /// Packs the newest state, and adopts the result in its place. Returns its entries' hashes.
     pub(crate) fn repack(&self) -> Result<BTreeMap<PathBuf, Digest>, FilesError> {
         self.pack_newest()?;
-        let Some(((manifest, folder), state)) = self.newest().zip(self.states().pop()) else {
+        let Some(((manifest, folder), state)) = self.newest().zip(self.offered().pop()) else {
             return Ok(BTreeMap::new());
         };
         let hashes = hash_entries(&folder, &manifest).map_err(FilesError::at(&folder))?;
@@ -415,7 +442,7 @@ impl KeptStates {
         };
         let (length, manifest) = read().map_err(FilesError::at(file))?;
         // A new member lacks the version. If that proves to be older, its start fills the holes.
-        let edition = self.rules_of(&manifest.version).map_or(3, |rules| rules.edition);
+        let edition = self.versions().rules_of(&manifest.version).map_or(3, |rules| rules.edition);
         unpack(file, folder, Holes::decide(edition, length, folder))
     }
 

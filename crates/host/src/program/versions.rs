@@ -10,7 +10,6 @@
 //! DATA/versions/VERSION/system, system-changed   the machine's files that it uses
 //! DATA/versions/VERSION/files-hash   of the first version: the hash without the command line
 //! DATA/versions/first            the version that `quorate.toml` names
-//! DATA/versions/damaged-NAME     a version, a root or a state that no longer has its hash
 //! ```
 //!
 //! Every version is kept forever, so that each request can be replayed by its original version.
@@ -31,14 +30,15 @@ mod rules;
 pub(super) mod system_record;
 mod untrusted;
 
-pub(super) use damage::{STATE_DAMAGED, shows_damage};
 pub use first::VersionHashes;
+pub use root::stored::StoredRoots;
 pub use rules::Hints;
 
 use super::{
     FilesError, Preamble, ProgramPlan, Readiness,
-    files::{self, copy_files, hash_entry, list_entries, remove, sync_all},
+    files::{copy_files, hash_entry, list_entries, remove, sync_all},
     plan::SystemWatch,
+    store_folder::StoreFolder,
 };
 use linked::LinkedFiles;
 use quorate_proof::sha256;
@@ -49,7 +49,6 @@ use std::{
     fs, io,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -65,28 +64,16 @@ const STAMP_FILE: &str = "stamp";
 /// The file that names the version of the configuration.
 const FIRST_FILE: &str = "first";
 
-/// The prefix of files and folders that are still being written.
-pub(super) const UNFINISHED_PREFIX: &str = "unfinished-";
-
-/// The folder with a replica's versions of the program.
+/// A replica's versions of the program. This handle can delete none of the program's data.
 #[derive(Clone, Debug)]
-pub struct ProgramVersions(PathBuf);
+pub struct ProgramVersions {
+    pub(super) store: StoreFolder,
+}
 
 impl ProgramVersions {
     /// Returns the store next to a program's private folder.
     pub fn beside(home: &Path) -> Self {
-        Self(home.with_file_name("versions"))
-    }
-
-    /// Removes the partial versions and states that a crash left. The replica calls this when it
-    /// starts, before it fetches anything.
-    pub(crate) fn remove_unfinished(&self) {
-        for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
-            let path = self.0.join(name);
-            if let Err(error) = fs::remove_file(&path).or_else(|_| files::remove_written(&path)) {
-                tracing::warn!(?path, %error, code = "program-files", "a leftover was not deleted");
-            }
-        }
+        Self { store: StoreFolder::beside(home) }
     }
 
     /// Stores a copy of a version. Returns its digest, and whether it is new.
@@ -101,17 +88,10 @@ impl ProgramVersions {
         unhashed: Unhashed,
         choose: impl FnOnce(&Path) -> io::Result<String>,
     ) -> Result<(Digest, bool), FilesError> {
-        let unfinished = self.unfinished_folder().map_err(FilesError::at(&self.0))?;
+        let unfinished = self.store.unfinished_folder().map_err(FilesError::at(self.path()))?;
         let added = self.add_via(&unfinished, choose, files, unhashed);
         remove(&unfinished)?;
         added
-    }
-
-    /// Returns an unused path, which the next start of the replica removes.
-    pub(super) fn unfinished_folder(&self) -> io::Result<PathBuf> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let folder = self.0.join(format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed)));
-        files::remove_written(&folder).and(Ok(folder))
     }
 
     fn add_via(
@@ -240,14 +220,9 @@ impl ProgramVersions {
         })
     }
 
-    pub(super) fn names(&self) -> impl Iterator<Item = String> + use<> {
-        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok())
-    }
-
     /// Returns a version's folder.
     pub fn folder(&self, version: &Digest) -> PathBuf {
-        self.0.join(version.to_string())
+        self.path().join(version.to_string())
     }
 }
 

@@ -5,6 +5,7 @@ use crate::{
     program::{
         FilesError, Program, ProgramPlan,
         states::{KeptStates, NextState, OpenState, StartPoint, StateFile, kept_layer::KeptLayer},
+        versions::ProgramVersions,
     },
     status::state_loss::StateLoss,
     switching::saving::SaveAttempts,
@@ -18,14 +19,14 @@ use std::{collections::BTreeMap, path::PathBuf};
 #[derive(Debug)]
 pub struct ReplayProgram {
     plan: ProgramPlan,
-    versions: KeptStates,
+    states: KeptStates,
     start: StartPoint,
     /// `None` before the first start, and after a checkpoint.
     process: Option<Program>,
     /// The version that runs after the next checkpoint.
     deployed: Option<Digest>,
     /// The auditor's own store, and that of the audited folder.
-    sources: [Option<KeptStates>; 2],
+    sources: [Option<ProgramVersions>; 2],
     /// Why the audited folder could not supply the newest version.
     refusal: Option<String>,
 }
@@ -52,15 +53,15 @@ impl ReplayProgram {
     }
 
     fn at(start: StartPoint, plan: ProgramPlan) -> Self {
-        let (versions, sources) = (KeptStates::beside(&plan.home), [None, None]);
-        Self { start, plan, versions, process: None, deployed: None, sources, refusal: None }
+        let (states, sources) = (KeptStates::beside(&plan.home), [None, None]);
+        Self { start, plan, states, process: None, deployed: None, sources, refusal: None }
     }
 
     /// Takes every version from an audited store, and begins with `version`. With a `state`, which
     /// must name that version, it begins from there.
     pub fn of_audited(
         plan: ProgramPlan,
-        audited: KeptStates,
+        audited: ProgramVersions,
         version: Digest,
         state: Option<&StateFile>,
     ) -> Result<Self, InstanceProblem> {
@@ -68,8 +69,8 @@ impl ReplayProgram {
         let mut program = Self { sources, ..Self::at(StartPoint::genesis(version), plan) };
         program.deploy(version)?;
         if let Some(state) = state {
-            program.versions.install(state).map_err(problem)?;
-            program.start = program.versions.start_point(&program.plan).map_err(problem)?;
+            program.states.install(state).map_err(problem)?;
+            program.start = program.states.start_point(&program.plan).map_err(problem)?;
         }
         Ok(program)
     }
@@ -87,9 +88,9 @@ impl ReplayProgram {
     pub fn follow(
         &mut self,
         replica: &ProgramPlan,
-        audited: Option<KeptStates>,
+        audited: Option<ProgramVersions>,
     ) -> Result<(), InstanceProblem> {
-        self.sources = [Some(KeptStates::beside(&replica.home)), audited];
+        self.sources = [Some(ProgramVersions::beside(&replica.home)), audited];
         self.plan.readiness = replica.readiness.clone();
         self.deploy(self.start.version)
     }
@@ -99,11 +100,11 @@ impl ReplayProgram {
         if let Some(mut process) = self.process.take() {
             process.stop().await;
         }
-        self.versions.install_open(state).map_err(problem)?;
-        if let Some(last) = self.versions.last_switch() {
+        self.states.install_open(state).map_err(problem)?;
+        if let Some(last) = self.states.last_switch() {
             self.deploy(last.running)?;
         }
-        self.start = self.versions.start_point(&self.plan).map_err(problem)?;
+        self.start = self.states.start_point(&self.plan).map_err(problem)?;
         Ok(())
     }
 
@@ -114,10 +115,11 @@ impl ReplayProgram {
         if let Some(own) = own
             && own.contains(&version)
         {
-            self.versions.copy_version(own, &version).map_err(problem)?;
+            self.states.versions().copy_version(own, &version).map_err(problem)?;
         }
         if let Some(audited) = audited {
-            self.refusal = self.versions.copy_hashed_parts(audited, &version).map_err(problem)?;
+            self.refusal =
+                self.states.versions().copy_hashed_parts(audited, &version).map_err(problem)?;
         }
         Ok(())
     }
@@ -125,7 +127,7 @@ impl ReplayProgram {
     /// Names the version that would run now, with the reason, if it is missing.
     pub fn missing_version(&self) -> Option<String> {
         let version = self.start.version;
-        if self.versions.is_complete(&version) {
+        if self.states.versions().is_complete(&version) {
             return None;
         }
         let reason = self.refusal.as_ref().map(|reason| format!(" ({reason})"));
@@ -139,7 +141,7 @@ impl ReplayProgram {
 
     /// Starts the program from its last checkpoint. Returns where it listens.
     pub async fn restart(&mut self) -> Result<Endpoint, InstanceProblem> {
-        let plan = self.versions.plan(&self.start, &self.plan);
+        let plan = self.states.plan(&self.start, &self.plan);
         let plan = plan.ok_or_else(|| StateLoss::MissingVersion(self.start.version).problem())?;
         let process =
             self.process.get_or_insert_with(|| Program::new(ProgramPlan { system: None, ..plan }));
@@ -148,7 +150,8 @@ impl ReplayProgram {
 
     /// Whether a replica without layer 2 takes a checkpoint if a slot ends before this entry.
     pub fn has_checkpoint(&self, next: Index) -> bool {
-        let interval = self.versions.interval_of(&self.start.version, self.plan.checkpoint_entries);
+        let interval =
+            self.states.versions().interval_of(&self.start.version, self.plan.checkpoint_entries);
         self.plan.has_checkpoint(interval, self.start.next, next)
     }
 
@@ -169,16 +172,16 @@ impl ReplayProgram {
         }
         let version = self.deployed.take().unwrap_or(version);
         let state = NextState { next, time, version, layer: position.map(KeptLayer::at) };
-        self.versions.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;
-        self.start = self.versions.start_point(&self.plan).map_err(problem)?;
+        self.states.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;
+        self.start = self.states.start_point(&self.plan).map_err(problem)?;
         Ok(())
     }
 
     /// Replaces the last checkpoint with what another replica would fetch of it. Returns the hash
     /// of each of its entries.
     pub fn pack_and_unpack(&mut self) -> Result<BTreeMap<PathBuf, Digest>, InstanceProblem> {
-        let hashes = self.versions.repack().map_err(problem)?;
-        self.start = self.versions.start_point(&self.plan).map_err(problem)?;
+        let hashes = self.states.repack().map_err(problem)?;
+        self.start = self.states.start_point(&self.plan).map_err(problem)?;
         Ok(hashes)
     }
 }

@@ -124,7 +124,7 @@ impl ReplayReview {
     /// Returns whether a state that was fetched from peers replaces the differing entry.
     pub(crate) fn is_superseded(&self) -> bool {
         let differing = self.checkpoints.as_ref().zip(self.unaccepted.as_ref());
-        differing.is_some_and(|(versions, (it, _))| versions.has_reached(it.first.entry.next()))
+        differing.is_some_and(|(states, (it, _))| states.has_reached(it.first.entry.next()))
     }
 
     /// Returns whether the current attempt continues after a difference, to list the later ones.

@@ -41,7 +41,7 @@ use tracing::warn;
 pub(crate) struct VersionSchedule {
     /// The program as it is configured.
     plan: ProgramPlan,
-    versions: KeptStates,
+    states: KeptStates,
     /// The point from which the instance was started.
     start: Option<StartPoint>,
     /// The entries between that version's checkpoints. While it is missing, none is taken.
@@ -73,12 +73,12 @@ struct DueSwitch {
 
 impl VersionSchedule {
     pub(crate) fn new(plan: ProgramPlan) -> Self {
-        let versions = KeptStates::beside(&plan.home);
-        versions.remove_unfinished();
+        let states = KeptStates::beside(&plan.home);
+        states.remove_unfinished();
         Self {
             plan,
-            checks: FileChecks::new(versions.clone()),
-            versions,
+            checks: FileChecks::new(states.clone()),
+            states,
             start: None,
             interval: None,
             announces: false,
@@ -103,13 +103,13 @@ impl VersionSchedule {
 
     /// Whether the state at that point was found damaged, or a quorum has contradicted it.
     pub(crate) fn is_start_discarded(&self) -> bool {
-        self.start.as_ref().is_some_and(|start| self.versions.has_discarded(start))
+        self.start.as_ref().is_some_and(|start| self.states.has_discarded(start))
     }
 
     /// Returns how to start the program from that point.
     pub(crate) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
         let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;
-        self.versions.plan(start, &self.plan).ok_or(StateLoss::MissingVersion(start.version))
+        self.states.plan(start, &self.plan).ok_or(StateLoss::MissingVersion(start.version))
     }
 
     pub(crate) fn announced_interval(&self) -> Option<u64> {
@@ -229,17 +229,17 @@ impl VersionSchedule {
         layer2: Option<&mut Unbatcher>,
     ) -> Result<(), StateLoss> {
         (self.decided, self.due, self.epoch_end) = (None, None, None);
-        let (versions, plan) = (self.versions.clone(), self.plan.clone());
+        let (states, plan) = (self.states.clone(), self.plan.clone());
         let previous = self.start.clone();
-        let first = versions.stored_first();
+        let first = states.versions().stored_first();
         let find = move |previous| {
-            let start = versions.refresh_start_point(previous, &plan);
+            let start = states.refresh_start_point(previous, &plan);
             // The note only feeds the status.
-            let _ = versions.note_first_hashes();
+            let _ = states.versions().note_first_hashes();
             start
         };
         let start = self.checks.find_start(previous, find).await?;
-        if let Some((before, now)) = first.zip(self.versions.stored_first())
+        if let Some((before, now)) = first.zip(self.states.versions().stored_first())
             && before != now
             && history.end() > FIRST_INDEX
         {
@@ -249,14 +249,15 @@ impl VersionSchedule {
         }
         self.scanned = start.next;
         self.is_restarted = self.plan.restarts_at(start.next);
-        self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
-        self.announces = self.versions.announces_states(self.plan.checkpoint_entries);
+        self.interval =
+            self.states.versions().interval_of(&start.version, self.plan.checkpoint_entries);
+        self.announces = self.states.announces_states(self.plan.checkpoint_entries);
         if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.
             return Err(StateLoss::LogBehind(start.next));
         }
         if self.start.replace(start.clone()).is_none() {
-            report::warn_of_old_rules(&self.versions, &start.version);
+            report::warn_of_old_rules(self.states.versions(), &start.version);
         }
         if let Some(layer2) = layer2 {
             // The program need not start if the replay lacks its first request.
@@ -301,12 +302,13 @@ impl VersionSchedule {
         let (Some(start), Some(due)) = (self.start.clone(), self.due.take()) else { return Ok(()) };
         let layer = layer2.zip(due.position).map(|(layer2, position)| layer2.save(position));
         let state = NextState { next: self.scanned, time: due.time, version: due.version, layer };
-        let (versions, home) = (self.versions.clone(), self.plan.home.clone());
-        run_blocking(move || versions.switch(&home, &start, has_executed, &state)).await?;
-        let (versions, plan) = (self.versions.clone(), self.plan.clone());
-        let start = self.start.insert(run_blocking(move || versions.start_point(&plan)).await?);
+        let (states, home) = (self.states.clone(), self.plan.home.clone());
+        run_blocking(move || states.switch(&home, &start, has_executed, &state)).await?;
+        let (states, plan) = (self.states.clone(), self.plan.clone());
+        let start = self.start.insert(run_blocking(move || states.start_point(&plan)).await?);
         self.is_restarted = self.plan.restarts_at(start.next);
-        self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
+        self.interval =
+            self.states.versions().interval_of(&start.version, self.plan.checkpoint_entries);
         if start.next != self.scanned {
             return Err(StateLoss::Superseded);
         }
@@ -343,7 +345,7 @@ mod tests {
             checkpoint_entries: Some(interval),
             ..fixture.plan.clone()
         };
-        let start = Some(fixture.versions.start_point(&plan).unwrap());
+        let start = Some(fixture.states.start_point(&plan).unwrap());
         VersionSchedule {
             start,
             interval: Some(interval),

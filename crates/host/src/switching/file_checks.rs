@@ -17,7 +17,7 @@ use std::mem::take;
 /// What is known about the files in a store.
 #[derive(Debug)]
 pub(crate) struct FileChecks {
-    versions: KeptStates,
+    states: KeptStates,
     is_due: bool,
     intact_version: Option<Digest>,
     has_differed: bool,
@@ -29,9 +29,9 @@ pub(crate) struct FileChecks {
 }
 
 impl FileChecks {
-    pub(crate) fn new(versions: KeptStates) -> Self {
+    pub(crate) fn new(states: KeptStates) -> Self {
         Self {
-            versions,
+            states,
             is_due: true,
             intact_version: None,
             has_differed: false,
@@ -84,18 +84,18 @@ impl FileChecks {
         let version = previous.as_ref().map(|start| start.version);
         if take(&mut self.has_differed) && version != self.unpacked_version {
             self.unpacked_version = version;
-            let rules = version.and_then(|version| self.versions.rules_of(&version));
+            let rules = version.and_then(|version| self.states.versions().rules_of(&version));
             self.replacements += u64::from(rules.is_some_and(|rules| rules.root.is_some()));
-            let versions = self.versions.clone();
-            run_blocking(move || version.map_or(Ok(()), |version| versions.drop_copies(&version)))
+            let states = self.states.clone();
+            run_blocking(move || version.map_or(Ok(()), |version| states.drop_copies(&version)))
                 .await?;
         }
-        if previous.as_ref().is_some_and(|start| self.versions.has_discarded(start)) {
+        if previous.as_ref().is_some_and(|start| self.states.has_discarded(start)) {
             self.note_damage();
         }
         if self.is_due {
-            let versions = self.versions.clone();
-            if run_blocking(move || versions.set_damaged_states_aside()).await? {
+            let states = self.states.clone();
+            if run_blocking(move || states.set_damaged_states_aside()).await? {
                 self.note_damage();
             }
             (self.is_due, self.intact_version, previous) = (false, None, None);
@@ -111,11 +111,12 @@ impl FileChecks {
 
     /// Checks a version that is about to start, and sets it aside if it is damaged.
     pub(crate) async fn is_damaged(&mut self, version: Digest) -> Result<bool, StateLoss> {
-        if self.intact_version == Some(version) || !self.versions.contains(&version) {
+        if self.intact_version == Some(version) || !self.states.versions().contains(&version) {
             return Ok(false);
         }
-        let versions = self.versions.clone();
-        let is_damaged = run_blocking(move || versions.set_damaged_version_aside(&version)).await?;
+        let states = self.states.clone();
+        let is_damaged =
+            run_blocking(move || states.versions().set_damaged_version_aside(&version)).await?;
         if is_damaged {
             self.note_damage();
             self.is_due = true;
@@ -135,11 +136,11 @@ mod tests {
     #[tokio::test]
     async fn a_damaged_first_version_is_copied_again_only_if_its_original_is_unchanged() {
         let fixture = Fixture::new(&[("app", "100")]);
-        let (versions, plan) = (fixture.versions.clone(), fixture.plan.clone());
-        let find = move |previous| versions.refresh_start_point(previous, &plan);
-        let mut checks = FileChecks::new(fixture.versions.clone());
+        let (states, plan) = (fixture.states.clone(), fixture.plan.clone());
+        let find = move |previous| states.refresh_start_point(previous, &plan);
+        let mut checks = FileChecks::new(fixture.states.clone());
         let start = checks.find_start(None, find.clone()).await.unwrap();
-        let stored = fixture.versions.folder(&start.version).join("files/app");
+        let stored = fixture.states.versions().folder(&start.version).join("files/app");
         let mut after_damage = async |is_switch: bool| {
             fs::write(&stored, "900").unwrap();
             checks.on_start();
@@ -154,6 +155,6 @@ mod tests {
         fixture.write(&[("app", "200")]);
         assert_eq!(after_damage(false).await, (true, String::new()));
         assert_eq!(checks.replacements(), 2, "the read instance restarts too");
-        assert_eq!(fixture.versions.stored_first(), Some(start.version));
+        assert_eq!(fixture.states.versions().stored_first(), Some(start.version));
     }
 }

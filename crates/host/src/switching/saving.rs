@@ -7,7 +7,8 @@
 use crate::{
     DiskMargin,
     program::{
-        Preamble, Program, error::quote_output, report, sandbox::stop::Stopped, states::KeptStates,
+        Preamble, Program, error::quote_output, report, sandbox::stop::Stopped,
+        versions::ProgramVersions,
     },
     status::state_loss::StateLoss,
 };
@@ -42,7 +43,7 @@ impl SaveAttempts {
         }
         let (saving, rules) = (program.plan().saving.clone(), program.plan().rules());
         let grace = if rules.folder { self.needed.max(saving.timeout) } else { OLD_TIMEOUT };
-        let versions = KeptStates::beside(&program.plan().home);
+        let versions = ProgramVersions::beside(&program.plan().home);
         let (stopped, output) = program.stop_after_saving(time, grace).await;
         disk.check_after()?;
         let Some(cause) = cause_of(stopped, grace) else {

@@ -216,9 +216,9 @@ impl Replica {
 
     /// Returns the newest packed state.
     pub(crate) fn packed(&self) -> (PackedState, Vec<u8>) {
-        let versions = self.site.versions();
-        versions.pack_newest().unwrap();
-        let state = *versions.states().last().unwrap();
-        (state, versions.read_part(&state, 0, state.bytes).unwrap())
+        let states = self.site.states();
+        states.pack_newest().unwrap();
+        let state = *states.offered().last().unwrap();
+        (state, states.read_part(&state, 0, state.bytes).unwrap())
     }
 }

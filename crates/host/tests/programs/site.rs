@@ -90,13 +90,13 @@ impl Site {
         self.path("keys")
     }
 
-    pub(crate) fn versions(&self) -> KeptStates {
+    pub(crate) fn states(&self) -> KeptStates {
         KeptStates::beside(&self.plan().home)
     }
 
     /// Stores a version, as a deployment does.
     pub(crate) fn add(&self, command: &str) -> Digest {
-        self.versions().add(command, Some(&self.path("shop"))).unwrap().0
+        self.states().versions().add(command, Some(&self.path("shop"))).unwrap().0
     }
 
     /// Returns whether a process holds the program's lock.

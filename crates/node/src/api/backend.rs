@@ -31,7 +31,7 @@ use quorate_gateway::{
 };
 use quorate_host::{
     InstanceState, READ_ROUTE_WRITES,
-    program::{ProgramPlan, SystemChanges, report, states::KeptStates},
+    program::{ProgramPlan, SystemChanges, report, versions::ProgramVersions},
     route,
 };
 use quorate_proof::{GroupId, ReadKind, idempotency};
@@ -388,7 +388,7 @@ impl Node {
     }
 
     fn system_changes(&self) -> Option<SystemChanges> {
-        let store = KeptStates::beside(&self.readable_program()?.home);
+        let store = ProgramVersions::beside(&self.readable_program()?.home);
         Some(store.system_changes(self.status.instance()?.version()))
     }
 
@@ -411,7 +411,7 @@ impl Node {
             *reason += &format!("\nThe likely cause: {}", changes.reason);
         }
         let mut rules = self.readable_program().map(|plan| {
-            let (store, version) = (KeptStates::beside(&plan.home), instance.version());
+            let (store, version) = (ProgramVersions::beside(&plan.home), instance.version());
             let mut rules = report::status(&store, version, audience);
             rules.checkpoint_entries =
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));

@@ -50,8 +50,8 @@ pub(crate) fn start(
     events: Receiver<ServerEvent>,
     fatal: &Fatal,
 ) -> Result<(), RunError> {
-    if let Some(versions) = node.program_versions() {
-        tasks::spawn(list_states(versions, feed.clone()));
+    if let Some(states) = node.kept_states() {
+        tasks::spawn(list_states(states, feed.clone()));
     }
     let sequencers = node.config.layer2().len();
     let server = Server {
@@ -67,10 +67,10 @@ pub(crate) fn start(
     fatal.spawn("sequencers", move || server.run(&events)).map(drop)
 }
 
-async fn list_states(versions: KeptStates, feed: ServerFeed) {
+async fn list_states(states: KeptStates, feed: ServerFeed) {
     loop {
-        let versions = versions.clone();
-        if let Ok(states) = blocking(move || versions.states()).await {
+        let states = states.clone();
+        if let Ok(states) = blocking(move || states.offered()).await {
             feed.send(ServerInput::Checkpoints(states));
         }
         sleep(STATES_PERIOD).await;
@@ -166,13 +166,13 @@ impl Node {
                 self.read_log(move |log| log.client_signature(entry)).await.ok()?
             }
             Work::ReadCheckpointPart { state, from } => {
-                let versions = self.program_versions()?;
-                let read = move || versions.read_part(&state, from, CHECKPOINT_PART_BYTES);
+                let states = self.kept_states()?;
+                let read = move || states.read_part(&state, from, CHECKPOINT_PART_BYTES);
                 let bytes = blocking(read).await.ok()?.ok()?;
                 Some(FromReplica::CheckpointPart { state, from, bytes })
             }
             Work::ReadSecret => {
-                let keys = self.program_versions().map(|_| self.config.keys())?;
+                let keys = self.kept_states().map(|_| self.config.keys())?;
                 let secret = blocking(move || read_program_secret(&keys)).await.ok()?.ok()?;
                 Some(FromReplica::Secret(secret))
             }
@@ -199,7 +199,7 @@ impl Node {
     }
 
     /// Returns the store of the service's program, if the replica runs one.
-    fn program_versions(&self) -> Option<KeptStates> {
+    fn kept_states(&self) -> Option<KeptStates> {
         let ResetMethod::Program(plan) = self.config.instance()?.reset.as_ref()? else {
             return None;
         };

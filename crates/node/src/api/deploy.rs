@@ -111,7 +111,7 @@ pub(crate) async fn store(
     let added = blocking(move || {
         let asked = Preamble::of(&new.run);
         if let Some((root, archive)) = asked.root_id().zip(new.root) {
-            versions.add_root(root, &archive)?;
+            versions.roots().add(root, &archive)?;
         }
         if let Some((hash, file)) = asked.env_file_hash().zip(new.env_file) {
             versions.add_env_file(&hash, &EnvFile::read(&file)?)?;

@@ -35,7 +35,7 @@ const HASH_WAIT: Duration = Duration::from_millis(250);
 
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
-    versions: KeptStates,
+    states: KeptStates,
     me: ReplicaId,
     committee: Committee,
     configured_interval: Option<u64>,
@@ -50,9 +50,9 @@ impl Checkpoints {
     /// state before it knows that the program has checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let (plan, has_layer2) = (config.program()?, !config.layer2().is_empty());
-        let versions = KeptStates::beside(&plan.home);
+        let states = KeptStates::beside(&plan.home);
         Some(Self::new(
-            versions,
+            states,
             config.me(),
             config.committee(),
             plan.checkpoint_entries,
@@ -62,11 +62,11 @@ impl Checkpoints {
 
     /// Erases the states before an entry, as far as a vouched one replaces them.
     pub(crate) fn erase_before(&self, entry: u64) -> Result<(), FilesError> {
-        self.versions.erase_before(Index(entry.min(self.vouched())))
+        self.states.erase_before(Index(entry.min(self.vouched())))
     }
 
     fn new(
-        versions: KeptStates,
+        states: KeptStates,
         me: ReplicaId,
         committee: Committee,
         configured_interval: Option<u64>,
@@ -76,7 +76,7 @@ impl Checkpoints {
         let waiting = Mutex::new(Some(waiting));
         Arc::new(Self {
             me,
-            versions,
+            states,
             committee,
             configured_interval,
             has_layer2,
@@ -88,12 +88,12 @@ impl Checkpoints {
 
     /// As [`KeptStates::stated_interval`].
     pub(crate) fn interval(&self) -> Option<u64> {
-        self.versions.stated_interval(self.configured_interval)
+        self.states.stated_interval(self.configured_interval)
     }
 
     /// Whether the running version is known to have no interval.
     pub(crate) fn are_off(&self) -> bool {
-        self.interval().unwrap_or(0) == 0 && !self.versions.lacks_running_version()
+        self.interval().unwrap_or(0) == 0 && !self.states.lacks_running_version()
     }
 
     /// Returns the entry before which no request is needed any more. That needs an interval.
@@ -108,7 +108,7 @@ impl Checkpoints {
         let spacing = if self.has_layer2 { 0 } else { self.interval()? };
         let since = locked(&self.vouched).overdue_since(spacing, pruned, size)?;
         // The newest state may not have been compared yet.
-        let later = || self.versions.states().iter().filter(|it| it.next.0 > since).count();
+        let later = || self.states.offered().iter().filter(|it| it.next.0 > since).count();
         (spacing > 0 || later() > 1).then_some(since)
     }
 
@@ -144,12 +144,12 @@ impl Checkpoints {
             Some(MissingVersion::Replaced)
         };
         Some(InstanceProgress {
-            next: executed.max(self.versions.kept_entry()).unwrap_or_default(),
+            next: executed.max(self.states.kept_entry()).unwrap_or_default(),
             log_end,
             interval: self.interval().filter(|entries| *entries > 0 && !self.has_layer2),
             missing,
             blocked_at: instance.blocked_at(),
-            follows_quorum_from: self.versions.follows_quorum_from(),
+            follows_quorum_from: self.states.follows_quorum_from(),
         })
     }
 
@@ -225,12 +225,12 @@ impl SyncDriver {
         instance: InstanceProgress,
     ) -> Outgoing {
         let announces =
-            self.checkpoints.versions.announces_states(self.checkpoints.configured_interval);
+            self.checkpoints.states.announces_states(self.checkpoints.configured_interval);
         if announces {
             self.hash_newest().await;
         }
-        let (store, pruned_below) = (&self.checkpoints.versions, Index(pruned));
-        let own = StoredStates { all: store.states(), vouched: store.vouched(), pruned_below };
+        let (store, pruned_below) = (&self.checkpoints.states, Index(pruned));
+        let own = StoredStates { all: store.offered(), vouched: store.vouched(), pruned_below };
         // Signatures come first, so that a state is signed before it replaces an older one.
         let mut outgoing = self.signatures.tick(&own.all, &up);
         self.store_signatures(&own.all).await;
@@ -249,12 +249,12 @@ impl SyncDriver {
         if self.hashing.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
-        let versions = self.checkpoints.versions.clone();
+        let states = self.checkpoints.states.clone();
         let task = self.hashing.insert(spawn_blocking(move || {
             // The previous epoch's task may still be running.
             static HASHING: Mutex<()> = Mutex::new(());
             let _alone = locked(&HASHING);
-            if let Err(error) = versions.pack_newest() {
+            if let Err(error) = states.pack_newest() {
                 warn!(%error, code = error.code(), "the newest checkpoint was not hashed");
             }
         }));
@@ -348,7 +348,7 @@ impl SyncDriver {
         } else {
             KeptStates::adopt_fetched
         };
-        let is_adopted = self.in_background(move |versions| adopt(versions, &state)).await;
+        let is_adopted = self.in_background(move |states| adopt(states, &state)).await;
         match is_adopted {
             Some(true) => {
                 info!(next = state.next.0, "fetched the instance's state");
@@ -369,12 +369,12 @@ impl SyncDriver {
         &self,
         work: impl FnOnce(&KeptStates) -> Result<T, E> + Send + 'static,
     ) -> Option<T> {
-        let versions = self.checkpoints.versions.clone();
+        let states = self.checkpoints.states.clone();
         // The previous epoch's last operation may still be running.
         static FILES: Mutex<()> = Mutex::new(());
         let result = spawn_blocking(move || {
             let _alone = locked(&FILES);
-            work(&versions)
+            work(&states)
         })
         .await
         .ok()?;

@@ -18,7 +18,7 @@ use quorate_gateway::{
 };
 use quorate_host::{
     DiskMargin,
-    program::{self, states::KeptStates, versions::ProgramVersions},
+    program::{self, versions::ProgramVersions},
 };
 use quorate_proof::{Policy, PolicyChain};
 use quorate_rollup::{
@@ -54,7 +54,7 @@ pub(super) struct FrontParts {
     /// The key with which the operator signs its requests.
     pub(super) seal: SecretKey,
     /// The store of the service's program, if it is one.
-    pub(super) versions: Option<KeptStates>,
+    pub(super) versions: Option<ProgramVersions>,
     pub(super) disk_margin: DiskMargin,
     pub(super) disk_use: DiskUse,
     /// Shares its verdicts with the sequencer's executor.
@@ -181,13 +181,8 @@ impl SequencerOperations for Front {
         deploy::check_form(&new, true)?;
         // This is the version that runs, or the one that the log names and the sequencer lacks.
         let required = self.status().await?.sequencer.instance.and_then(|it| it.version);
-        let (version, is_new) = deploy::store(
-            ProgramVersions::clone(&versions),
-            new,
-            required.into_iter().collect(),
-            None,
-        )
-        .await?;
+        let (version, is_new) =
+            deploy::store(versions, new, required.into_iter().collect(), None).await?;
         let is_running = required == Some(version);
         Ok(StagedVersion {
             version: version.to_string(),

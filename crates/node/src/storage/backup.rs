@@ -28,6 +28,7 @@ use quorate_config::{
 use quorate_host::program::{
     FilesError,
     states::{KeptStates, StateFile},
+    versions::ProgramVersions,
 };
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
@@ -273,7 +274,7 @@ fn copy_log<S: Disk, T: Disk>(
 pub fn restore<S: Disk>(
     config: &Config,
     from: &Folders<S>,
-    versions: &KeptStates,
+    versions: &ProgramVersions,
     state: Option<&StateFile>,
 ) -> Result<Copied, BackupError> {
     // The lock is held until the end, so that nobody starts the replica meanwhile.
@@ -289,7 +290,7 @@ pub fn restore<S: Disk>(
     let to = Folders { log, snapshots, owner: config.owner() };
     let copied = copy(from, &to, config.policies())?;
     append_recovery(&to, config.policies(), &copied.certificate)?;
-    let store = versions_in(staging.path());
+    let store = states_in(staging.path());
     if let Some(plan) = config.program() {
         // The member's own copy has its own unhashed parts. A plain restore may precede those
         // files.
@@ -297,7 +298,7 @@ pub fn restore<S: Disk>(
             store.first_version(plan)?;
         }
     }
-    versions.copy_versions_to(&store)?;
+    versions.copy_versions_to(store.versions())?;
     if let Some(state) = state {
         store.install(state)?;
     }
@@ -379,7 +380,12 @@ fn append_recovery(
 }
 
 /// Returns the store of a program's versions in a data folder or a backup.
-pub fn versions_in(folder: &Path) -> KeptStates {
+pub fn versions_in(folder: &Path) -> ProgramVersions {
+    ProgramVersions::beside(&folder.join("program"))
+}
+
+/// Returns the program's kept states in a data folder or a backup.
+pub fn states_in(folder: &Path) -> KeptStates {
     KeptStates::beside(&folder.join("program"))
 }
 

@@ -6,7 +6,7 @@ use std::{fs, path::PathBuf};
 
 fn backed_up(home: &Path, text: &str) -> KeptStates {
     let replica = KeptStates::kept_for_test(&home.join("replica/program"), 9, text);
-    let store = versions_in(home);
+    let store = states_in(home);
     store.put_state(&replica.open_states()[0]).unwrap();
     store
 }
@@ -16,7 +16,7 @@ fn backup(home: &Path, signers: usize) -> (BackupStates, PathBuf) {
     let created = quorate_config::init(&ClusterPlan::example(home)).unwrap();
     let configs: Vec<_> = created.configs.iter().map(|path| Config::load(path).unwrap()).collect();
     let store = backed_up(home, "tea");
-    let (state, policy) = (store.states()[0], configs[0].policy().clone());
+    let (state, policy) = (store.offered()[0], configs[0].policy().clone());
     let sign = |config: &Config| {
         let keys = ReplicaKeys::read(&config.keys()).unwrap();
         (config.me(), keys.cosigner().cosign(&statement(&state, &policy)))
@@ -48,9 +48,9 @@ fn a_signed_state_is_used_only_if_the_log_and_the_snapshot_continue_it() {
 fn a_changed_state_is_refused_under_its_old_name_and_under_its_new_one() {
     let home = tempfile::tempdir().unwrap();
     let (states, path) = backup(home.path(), 2);
-    let signatures = states.store.signatures(&states.store.states()[0]);
+    let signatures = states.store.signatures(&states.store.offered()[0]);
     let other = backed_up(&home.path().join("other"), "gin");
-    let changed = other.states()[0];
+    let changed = other.offered()[0];
     fs::copy(other.state_path(changed.next, &changed.digest), &path).unwrap();
     assert_eq!(states.proven().unwrap_err().code, "backup-damaged");
     assert_eq!(read_named(&path).unwrap_err().code, "backup-damaged");

@@ -56,7 +56,7 @@ impl ProgramVersions {
     /// Checks that an image could write to this store's file system.
     pub fn check_overlay(&self) -> Result<(), FilesError> {
         let probe = || {
-            let folder = self.unfinished_folder()?;
+            let folder = self.store.unfinished_folder()?;
             fs::create_dir(&folder)?;
             let outcome = Probe::Image.run_in_child_at(Some(&folder));
             files::remove_written(&folder).and(outcome)?.map(drop).map_err(io::Error::other)

@@ -87,8 +87,8 @@ impl KeptStates {
         make_folder(to.path()).map_err(FilesError::at(to.path()))?;
         // The versions come second, so that they include those that the kept state names.
         let kept = self.copy_kept(to)?;
-        self.copy_first_to(to)?;
-        Ok(CopiedVersions { versions: self.copy_versions_to(to)?, kept })
+        self.versions().copy_first_to(to.versions())?;
+        Ok(CopiedVersions { versions: self.versions().copy_versions_to(to.versions())?, kept })
     }
 
     /// A state changes or is removed only with a newer manifest. So a copy is consistent if the
@@ -138,7 +138,7 @@ impl KeptStates {
     /// Opens the newest packed states, and those with signatures.
     pub fn open_states(&self) -> Vec<OpenState> {
         let mut open = Vec::new();
-        for state in self.states().into_iter().rev() {
+        for state in self.offered().into_iter().rev() {
             let signatures = self.signatures(&state);
             if (open.len() < UNSIGNED_MAX || !signatures.0.is_empty())
                 && let Ok(bytes) = self.open_bytes(&state)

@@ -2,7 +2,7 @@
 //! read.
 
 use super::{
-    COMMITTING, KeptStates, PackedState,
+    COMMITTING, KEPT_PREFIX, KeptStates, PackedState, STATE_PREFIX,
     folder::INDEX_FILE,
     has_hash,
     packed::pack,
@@ -11,15 +11,26 @@ use super::{
 use crate::program::{
     FilesError,
     files::{hash_file, remove},
-    versions::{STATE_DAMAGED, shows_damage},
+    store_folder::{damage_warning, shows_damage},
 };
+use quorate_gateway::ProgramWarning;
 use quorate_system::locked;
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
+pub(super) const STATE_DAMAGED: &str = "state-damaged";
+
 impl KeptStates {
+    /// Returns a warning while a damaged state lies aside.
+    pub(super) fn damage_warning(&self) -> Option<ProgramWarning> {
+        let is_state =
+            |name: String| name.starts_with(KEPT_PREFIX) || name.starts_with(STATE_PREFIX);
+        let has_any = self.store.damaged_names().any(is_state);
+        has_any.then(|| damage_warning(STATE_DAMAGED, "checkpoint"))
+    }
+
     /// Goes back to the newest state that is not known to be damaged. Returns whether any was.
     pub(crate) fn set_damaged_states_aside(&self) -> Result<bool, FilesError> {
         let _committing = locked(&COMMITTING);
@@ -33,13 +44,13 @@ impl KeptStates {
         {
             was_damaged = true;
             // Its layouts stay until then, because a crash must not leave it without a hash.
-            self.set_aside(&folder, STATE_DAMAGED)?;
+            self.store.set_aside(&folder, STATE_DAMAGED)?;
             self.forget_states_in(&folder)
                 .and_then(|()| self.forget_stamps())
                 .map_err(FilesError::at(&folder))?;
         }
         // A replica never fetches a state whose file it has, so it must use that file.
-        for state in self.states().iter().rev().filter(|state| !self.has_reached(state.next)) {
+        for state in self.offered().iter().rev().filter(|state| !self.has_reached(state.next)) {
             was_damaged = true;
             self.unpack_again(state)?;
         }
@@ -53,7 +64,7 @@ impl KeptStates {
 
     fn packed_file_of(&self, manifest: &Manifest) -> Option<PackedState> {
         let is_packed = |state: &PackedState| self.state_path(state.next, &state.digest).exists();
-        self.states().into_iter().find(|state| state.next == manifest.next && is_packed(state))
+        self.offered().into_iter().find(|state| state.next == manifest.next && is_packed(state))
     }
 
     /// A state without a stored hash passes.
@@ -75,9 +86,9 @@ impl KeptStates {
     fn unpack_again(&self, state: &PackedState) -> Result<(), FilesError> {
         let file = self.state_path(state.next, &state.digest);
         if shows_damage(has_hash(&file, &state.digest)) {
-            return self.set_aside(&file, STATE_DAMAGED);
+            return self.store.set_aside(&file, STATE_DAMAGED);
         }
-        let folder = self.unfinished_folder().map_err(FilesError::at(self.path()))?;
+        let folder = self.store.unfinished_folder().map_err(FilesError::at(self.path()))?;
         fs::create_dir(&folder).map_err(FilesError::at(&folder))?;
         let unpacked = self
             .unpack_into(&file, &folder)
@@ -105,58 +116,60 @@ mod tests {
         for (edition, name) in [(0, "work/shop.db"), (3, "work/shop.db"), (3, "index"), (3, "note")]
         {
             let replica = replica(edition);
-            let versions = &replica.versions;
+            let states = &replica.states;
             checkpoint(&replica, 5, "milk");
             checkpoint(&replica, 9, "tea");
-            assert_eq!(versions.set_damaged_states_aside(), Ok(false));
-            flip_last_bit(&versions.path().join("kept-9").join(name));
-            assert_eq!(versions.set_damaged_states_aside(), Ok(true), "{name}");
-            assert_eq!((kept(versions), versions.states().len()), ((5, "milk".into()), 1));
-            assert!(versions.path().join("damaged-kept-9/work/shop.db").exists());
-            fs::remove_file(versions.path().join("kept-5/work/shop.db")).unwrap();
-            assert_eq!(versions.set_damaged_states_aside(), Ok(true));
-            assert_eq!((versions.newest(), versions.states()), (None, Vec::new()));
+            assert_eq!(states.set_damaged_states_aside(), Ok(false));
+            flip_last_bit(&states.path().join("kept-9").join(name));
+            assert_eq!(states.set_damaged_states_aside(), Ok(true), "{name}");
+            assert_eq!((kept(states), states.offered().len()), ((5, "milk".into()), 1));
+            assert_eq!(states.damage_warning().unwrap().code, STATE_DAMAGED);
+            assert!(states.versions().damage_warning().is_none());
+            assert!(states.path().join("damaged-kept-9/work/shop.db").exists());
+            fs::remove_file(states.path().join("kept-5/work/shop.db")).unwrap();
+            assert_eq!(states.set_damaged_states_aside(), Ok(true));
+            assert_eq!((states.newest(), states.offered()), (None, Vec::new()));
         }
     }
 
     #[test]
     fn a_state_without_an_index_is_checked_through_its_layout() {
         let folder = tempfile::tempdir().unwrap();
-        let versions = with_checkpoint(&folder, 9, "tea");
-        assert_eq!(versions.set_damaged_states_aside(), Ok(false));
-        flip_last_bit(&versions.path().join("kept-9/work/shop.db"));
-        assert_eq!((versions.set_damaged_states_aside(), versions.newest()), (Ok(true), None));
+        let states = with_checkpoint(&folder, 9, "tea");
+        assert_eq!(states.set_damaged_states_aside(), Ok(false));
+        flip_last_bit(&states.path().join("kept-9/work/shop.db"));
+        assert_eq!((states.set_damaged_states_aside(), states.newest()), (Ok(true), None));
     }
 
     #[test]
     fn a_fetched_state_is_unpacked_again_unless_its_file_is_damaged_too() {
         let (source, target) = (replica(3), replica(3));
         checkpoint(&source, 9, "tea");
-        let versions = &target.versions;
-        versions.start_point(&target.plan).unwrap();
-        let state = fetch(&source.versions, versions);
+        let states = &target.states;
+        states.start_point(&target.plan).unwrap();
+        let state = fetch(&source.states, states);
         assert_eq!(
-            (versions.adopt_fetched(&state), versions.set_damaged_states_aside()),
+            (states.adopt_fetched(&state), states.set_damaged_states_aside()),
             (Ok(true), Ok(false))
         );
         let (data, file) = (
-            versions.path().join("kept-9/work/shop.db"),
-            versions.state_path(state.next, &state.digest),
+            states.path().join("kept-9/work/shop.db"),
+            states.state_path(state.next, &state.digest),
         );
         flip_last_bit(&data);
         assert_eq!(
-            (versions.set_damaged_states_aside(), kept(versions)),
+            (states.set_damaged_states_aside(), kept(states)),
             (Ok(true), (9, "tea".into()))
         );
         // A crash may come between setting the folder aside and unpacking the file.
-        fs::remove_dir_all(versions.path().join("kept-9")).unwrap();
+        fs::remove_dir_all(states.path().join("kept-9")).unwrap();
         assert_eq!(
-            (versions.set_damaged_states_aside(), kept(versions)),
+            (states.set_damaged_states_aside(), kept(states)),
             (Ok(true), (9, "tea".into()))
         );
-        fs::write(versions.path().join("kept-9/note"), "damaged").unwrap();
+        fs::write(states.path().join("kept-9/note"), "damaged").unwrap();
         fs::write(file, "damaged").unwrap();
-        assert_eq!(versions.set_damaged_states_aside(), Ok(true));
-        assert_eq!((versions.newest(), versions.states()), (None, Vec::new()));
+        assert_eq!(states.set_damaged_states_aside(), Ok(true));
+        assert_eq!((states.newest(), states.offered()), (None, Vec::new()));
     }
 }

@@ -93,12 +93,13 @@ impl KeptStates {
         let Some((writer, root, index)) = self.find_carried(home, running, carried)? else {
             return Ok(DroppedFiles::default());
         };
-        let files_of = |version: &Digest| self.folder(version).join("files");
-        let image_of = |version: &Digest| self.rules_of(version).and_then(|rules| rules.image);
+        let files_of = |version: &Digest| self.versions().folder(version).join("files");
+        let image_of =
+            |version: &Digest| self.versions().rules_of(version).and_then(|rules| rules.image);
         let folders = ProgramFolders::list(&root, files_of(&writer), index);
         let mut dropped = DroppedFiles::default();
         // A member that has fetched a state may lack the version that wrote it.
-        if self.contains(&writer) {
+        if self.versions().contains(&writer) {
             (dropped.removed, dropped.shipped) = shipped::dropped_by(&folders, &files_of(new))
                 .map_err(FilesError::at(&files_of(&writer)))?;
         }

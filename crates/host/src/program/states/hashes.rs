@@ -2,6 +2,7 @@
 
 use super::{
     KeptStates,
+    damage::STATE_DAMAGED,
     packed::pack,
     stamps::{ContentIds, HashCache},
     switch::Manifest,
@@ -9,7 +10,6 @@ use super::{
 use crate::program::{
     FilesError,
     files::{self, hash_file},
-    versions::STATE_DAMAGED,
 };
 use quorate_system::files::{ignore_not_found, short, sync_parent};
 use quorate_types::Digest;
@@ -27,7 +27,8 @@ impl KeptStates {
         manifest: &Manifest,
         is_owner: bool,
     ) -> io::Result<(Digest, Vec<u8>)> {
-        let shipped = manifest.shipped.map(|version| self.folder(&version).join("files"));
+        let shipped =
+            manifest.shipped.map(|version| self.versions().folder(&version).join("files"));
         if !is_owner {
             return pack(folder, manifest, shipped.as_deref(), hash_file);
         }
@@ -49,7 +50,7 @@ impl KeptStates {
     pub(crate) fn drop_copies(&self, version: &Digest) -> Result<(), FilesError> {
         self.forget_stamps()
             .map_err(FilesError::at(self.path()))
-            .and_then(|()| self.drop_root(version))
+            .and_then(|()| self.versions().drop_root(version))
     }
 
     /// Forgets which files are copies of each other, and their hashes.
@@ -69,7 +70,7 @@ impl KeptStates {
         // The file gets a new stamp, because its good copies have the old one as their id.
         fs::set_permissions(short(file)?, short(file)?.metadata()?.permissions())?;
         self.forget_stamps()?;
-        let vouched = self.vouched().filter(|state| self.states().contains(state));
+        let vouched = self.vouched().filter(|state| self.offered().contains(state));
         let others = self.all_kept().filter(|other| other != folder);
         let is_discarded = others
             .flat_map(|other| self.states_in(&other).unwrap_or_default())

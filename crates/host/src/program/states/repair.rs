@@ -27,7 +27,7 @@ impl KeptStates {
             return None;
         }
         let is_older = |manifest: &Manifest| {
-            let writer = self.rules_of(&manifest.shipped.unwrap_or(manifest.version));
+            let writer = self.versions().rules_of(&manifest.shipped.unwrap_or(manifest.version));
             writer.is_none_or(|rules| rules.edition < 3)
         };
         let older = self.all_kept().filter_map(|folder| read_manifest(&folder)).filter(is_older);
@@ -55,18 +55,18 @@ impl KeptStates {
             if wrong.is_empty() {
                 self.served().keep_contradicted(&folder, from)?;
             } else {
-                let unfinished = self.unfinished_folder()?;
+                let unfinished = self.store.unfinished_folder()?;
                 rename(&folder, &unfinished).and_then(|()| files::remove_written(&unfinished))?;
             }
             self.forget_states_in(&folder)?;
         }
-        let later = self.states().into_iter().filter(|state| state.next >= from);
+        let later = self.offered().into_iter().filter(|state| state.next >= from);
         let mut files = later.map(|state| self.state_path(state.next, &state.digest));
         files.try_for_each(fs::remove_file).and_then(|()| self.forget_stamps())
     }
 
     /// Returns a warning while contradicted files are kept.
-    pub(in crate::program) fn repair_warning(&self) -> Option<ProgramWarning> {
+    pub(super) fn repair_warning(&self) -> Option<ProgramWarning> {
         let reason = format!(
             "a quorum had other files, so this replica took theirs; its own are in program/{} in \
              the data folder, and it replaces no more until you delete that",
@@ -95,30 +95,25 @@ mod tests {
             if has_later {
                 checkpoint(&target, 12, "tee and milk");
             }
-            let (versions, home) = (&target.versions, &target.plan.home);
-            let start = versions.start_point(&target.plan).unwrap();
-            versions.plan(&start, &target.plan).unwrap().create_folder(None).unwrap();
-            assert!(!versions.has_discarded(&start));
-            let state = fetch(&source.versions, versions);
-            assert_eq!(versions.replace_with_fetched(&state), Ok(true));
-            assert!(versions.has_discarded(&start) && !versions.is_newest(&start));
+            let (states, home) = (&target.states, &target.plan.home);
+            let start = states.start_point(&target.plan).unwrap();
+            states.plan(&start, &target.plan).unwrap().create_folder(None).unwrap();
+            assert!(!states.has_discarded(&start));
+            let state = fetch(&source.states, states);
+            assert_eq!(states.replace_with_fetched(&state), Ok(true));
+            assert!(states.has_discarded(&start) && !states.is_newest(&start));
             let next = NextState {
                 next: Index(20),
                 time: UnixMillis(20),
                 version: start.version,
                 layer: None,
             };
-            versions.switch(home, &start, true, &next).unwrap();
-            assert_eq!(
-                (kept(versions), &versions.states()[1..]),
-                ((9, "tea".into()), &[state][..])
-            );
+            states.switch(home, &start, true, &next).unwrap();
+            assert_eq!((kept(states), &states.offered()[1..]), ((9, "tea".into()), &[state][..]));
             assert_eq!(fs::read_to_string(home.join("previous-9/work/shop.db")).unwrap(), "tee");
-            assert!(
-                versions.follows_quorum_from().is_none() && versions.repair_warning().is_some()
-            );
+            assert!(states.follows_quorum_from().is_none() && states.repair_warning().is_some());
             fs::remove_dir_all(home.join("previous-9")).unwrap();
-            assert_eq!(versions.follows_quorum_from(), Some(Index(0)));
+            assert_eq!(states.follows_quorum_from(), Some(Index(0)));
         }
     }
 
@@ -127,12 +122,12 @@ mod tests {
         let (source, target) = (replica(2), replica(2));
         checkpoint(&source, 9, "tea");
         checkpoint(&target, 9, "tee");
-        assert_eq!(target.versions.follows_quorum_from(), Some(Index(10)));
+        assert_eq!(target.states.follows_quorum_from(), Some(Index(10)));
         let state = PackedState {
             digest: quorate_types::Digest::ZERO,
-            ..fetch(&source.versions, &target.versions)
+            ..fetch(&source.states, &target.states)
         };
-        assert_eq!(target.versions.replace_with_fetched(&state), Ok(false));
-        assert_eq!(kept(&target.versions), (9, "tee".into()));
+        assert_eq!(target.states.replace_with_fetched(&state), Ok(false));
+        assert_eq!(kept(&target.states), (9, "tee".into()));
     }
 }

@@ -3,20 +3,16 @@
 //! A folder is needed while it is the newest, while a state's layout names it, and while anybody
 //! reads it. Readers hold a lock, because a backup runs in another process.
 
-use super::{KeptStates, kept_layer, switch::read_manifest};
+use super::{KeptStates, kept_layer, spare::StoreSpare, switch::read_manifest};
 use crate::program::{FilesError, files};
 use quorate_system::files::{ignore_not_found, rename};
 use quorate_types::Index;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     fs::{self, File, TryLockError},
     io,
     os::unix::fs::MetadataExt as _,
     path::Path,
 };
-
-/// The file in the spare that names the entry before which its files were kept.
-const SPARE_ENTRY_FILE: &str = "entry";
 
 /// A lock on the folder of a kept state.
 #[derive(Debug)]
@@ -97,21 +93,19 @@ impl KeptStates {
             return kept_layer::remove_others(folder, &needed);
         }
         // This is durable before anybody patches the files.
-        let retired = self.unfinished_folder()?;
+        let retired = self.store.unfinished_folder()?;
         rename(folder, &retired)?;
         drop(lock);
         ignore_not_found(fs::remove_file(retired.join("note")))?;
-        // A spare without its entry is only erased sooner.
-        let _ = fs::write(retired.join(SPARE_ENTRY_FILE), manifest.next.to_string());
-        self.replace_spare(&retired)
+        self.spare().replace_with_state(&retired, manifest.next)
     }
 
     /// Removes the states before an entry, which the log can no longer continue, and a spare that
     /// is as old. They may hold rows that the program has deleted since.
     pub fn erase_before(&self, entry: Index) -> Result<(), FilesError> {
         // The spare may be older than every state.
-        self.erase_spare(entry)?;
-        let states = self.states();
+        self.spare().erase_until(entry)?;
+        let states = self.offered();
         let kept = self.all_kept().filter_map(|folder| Some(read_manifest(&folder)?.next));
         if kept.chain(states.iter().map(|state| state.next)).all(|next| next > entry) {
             return Ok(());
@@ -122,42 +116,21 @@ impl KeptStates {
             .try_for_each(|state| self.remove_state(state))?;
         // This covers a folder that a backup was reading at an earlier call.
         self.retire_unused()?;
-        self.erase_spare(entry)
-    }
-
-    /// Removes the spare, unless it is known to be a state after this entry.
-    fn erase_spare(&self, entry: Index) -> Result<(), FilesError> {
-        let spare = files::spare(self.path());
-        let noted = fs::read_to_string(spare.join(SPARE_ENTRY_FILE)).unwrap_or_default();
-        if Index(noted.parse().unwrap_or(0)) > entry {
-            return Ok(());
-        }
-        let erase = || {
-            // A start must not take a spare that is half removed.
-            let moved = self.unfinished_folder()?;
-            ignore_not_found(fs::rename(&spare, &moved))
-                .and_then(|()| files::remove_written(&moved))
-        };
-        erase().map_err(FilesError::at(&spare))
+        self.spare().erase_until(entry)
     }
 
     /// Makes a program's disposable folders the spare, if a start can use one. Otherwise it removes
     /// them.
     pub(super) fn recycle(&self, folder: &Path) -> io::Result<()> {
-        let moved = self.unfinished_folder()?;
+        let moved = self.store.unfinished_folder()?;
         if self.has_kept_state() && fs::rename(folder, &moved).is_ok() {
-            self.replace_spare(&moved)
+            self.spare().replace(&moved)
         } else {
             files::remove_written(folder)
         }
     }
 
-    fn replace_spare(&self, folder: &Path) -> io::Result<()> {
-        let spare = files::spare(self.path());
-        if fs::rename(folder, &spare).is_err() {
-            // If this fails too, the older spare stays.
-            let _ = renameat_with(CWD, folder, CWD, &spare, RenameFlags::EXCHANGE);
-        }
-        files::remove_written(folder)
+    fn spare(&self) -> StoreSpare<'_> {
+        StoreSpare::of(&self.store)
     }
 }

@@ -73,7 +73,7 @@ pub(super) struct KeptState {
 impl KeptStates {
     /// Returns the version that the configuration names, as far as it may still change.
     pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
-        self.choose_first(plan, || self.has_kept_state())
+        self.versions().choose_first(plan, || self.has_kept_state())
     }
 
     /// Returns the point from which the instance starts: the newest kept state, or else genesis
@@ -82,10 +82,10 @@ impl KeptStates {
         let Some((Manifest { next, time, version, shipped }, folder)) = self.newest() else {
             return self.first_version(plan).map(StartPoint::genesis);
         };
-        if !self.is_complete(&version) {
+        if !self.versions().is_complete(&version) {
             // After a lost disk, the configuration may name the missing version.
             self.first_version(plan)?;
-            self.derive(&version)?;
+            self.versions().derive(&version)?;
         }
         let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
         let kept = Some(KeptState { inode: inode_of(&folder), folder, shipped, position });
@@ -95,10 +95,14 @@ impl KeptStates {
     /// Describes the newest kept state, or else genesis. Returns `None` before the first start.
     pub fn last_switch(&self) -> Option<LastSwitch> {
         let Some((Manifest { next, version, shipped, .. }, _folder)) = self.newest() else {
-            let first = self.stored_first()?;
+            let first = self.versions().stored_first()?;
             return Some(LastSwitch { next: FIRST_INDEX, running: first, served: first });
         };
-        Some(LastSwitch { next, running: version, served: shipped.or(self.stored_first())? })
+        Some(LastSwitch {
+            next,
+            running: version,
+            served: shipped.or(self.versions().stored_first())?,
+        })
     }
 
     /// Like [`Self::start_point`], but reuses a kept state that is still the newest. So waiting for
@@ -131,7 +135,7 @@ impl KeptStates {
 
     /// Returns the plan to start the program from this point, or `None` if the version is missing.
     pub(crate) fn plan(&self, start: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
-        let files = |version: &Digest| self.folder(version).join("files");
+        let files = |version: &Digest| self.versions().folder(version).join("files");
         let inherits = start.kept.as_ref().map(|kept| InheritedFiles {
             kept: kept.folder.clone(),
             shipped: kept.shipped.as_ref().map(files),
@@ -140,19 +144,26 @@ impl KeptStates {
             Some(time) => agreed.resuming_at(start.seed(), time).in_epoch_before(start.next),
             None => agreed,
         });
-        Some(ProgramPlan { inherits, agreed, ..self.plan_of(&start.version, start.next, plan)? })
+        Some(ProgramPlan {
+            inherits,
+            agreed,
+            ..self.versions().plan_of(&start.version, start.next, plan)?
+        })
     }
 
     /// Returns the running version's interval, if it or the configuration has one, even 0.
     pub fn stated_interval(&self, configured: Option<u64>) -> Option<u64> {
-        let rules = self.newest().and_then(|(manifest, _)| self.rules_of(&manifest.version));
+        let rules =
+            self.newest().and_then(|(manifest, _)| self.versions().rules_of(&manifest.version));
         rules.and_then(|rules| rules.checkpoint_entries).or(configured)
     }
 
     /// Whether all peers understand messages about states.
     pub fn announces_states(&self, configured: Option<u64>) -> bool {
-        let running = self.newest().map(|(manifest, _)| manifest.version).or(self.stored_first());
-        let rules = running.and_then(|version| self.rules_of(&version)).unwrap_or_default();
+        let running =
+            self.newest().map(|(manifest, _)| manifest.version).or(self.versions().stored_first());
+        let rules =
+            running.and_then(|version| self.versions().rules_of(&version)).unwrap_or_default();
         rules.checkpoint_entries.or(configured).is_some()
             || rules.again.is_some()
             || rules.edition >= 2
@@ -160,7 +171,7 @@ impl KeptStates {
 
     /// Whether the newest kept state belongs to a version that is missing here.
     pub fn lacks_running_version(&self) -> bool {
-        self.newest().is_some_and(|(manifest, _)| !self.contains(&manifest.version))
+        self.newest().is_some_and(|(manifest, _)| !self.versions().contains(&manifest.version))
     }
 }
 

@@ -90,13 +90,13 @@ impl KeptStates {
         layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
         drop(lock);
-        self.drop_replaced_roots([&start.version, &version]);
+        self.versions().drop_replaced_roots([&start.version, &version]);
         self.remove_older_states()
     }
 
     /// Describes the folders that a program has left, if its version has the rule `folder`.
     fn write_index(&self, home: &Path, kept: &Path, start: &StartPoint) -> io::Result<()> {
-        let version = self.folder(&start.version);
+        let version = self.versions().folder(&start.version);
         let rules = Preamble::of(&fs::read_to_string(version.join("line"))?);
         if !rules.folder {
             return Ok(());
@@ -119,17 +119,17 @@ impl KeptStates {
     /// Creates the store of a replica whose instance wrote `shop.db` and was kept before `next`.
     #[cfg(any(test, feature = "fixtures"))]
     pub fn kept_for_test(home: &Path, next: u64, text: &str) -> Self {
-        let versions = Self::beside(home);
+        let states = Self::beside(home);
         for folder in [files::work(home), files::user_home(home)] {
             fs::create_dir_all(folder).unwrap();
         }
         fs::write(files::work(home).join("shop.db"), text).unwrap();
-        let (version, _) = versions.add("run", None).unwrap();
+        let (version, _) = states.versions().add("run", None).unwrap();
         let start = StartPoint::genesis(version);
         let state = NextState { next: Index(next), time: UnixMillis(next), version, layer: None };
-        versions.switch(home, &start, true, &state).unwrap();
-        versions.pack_newest().unwrap();
-        versions
+        states.switch(home, &start, true, &state).unwrap();
+        states.pack_newest().unwrap();
+        states
     }
 }
 

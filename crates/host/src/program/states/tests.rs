@@ -18,7 +18,7 @@ const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 pub(crate) struct Fixture {
     folder: tempfile::TempDir,
     pub(crate) plan: ProgramPlan,
-    pub(crate) versions: KeptStates,
+    pub(crate) states: KeptStates,
 }
 
 impl Fixture {
@@ -49,8 +49,8 @@ impl Fixture {
             readiness: crate::program::Readiness::default(),
             checkpoint_entries: None,
         };
-        let versions = KeptStates::beside(&plan.home);
-        let fixture = Self { folder, plan, versions };
+        let states = KeptStates::beside(&plan.home);
+        let fixture = Self { folder, plan, states };
         fixture.write(files);
         fixture
     }
@@ -63,13 +63,13 @@ impl Fixture {
 
     /// Adds the source folder's current files as a version.
     pub(crate) fn add(&self, line: &str) -> Digest {
-        self.versions.add(line, self.plan.files.as_deref()).unwrap().0
+        self.states.versions().add(line, self.plan.files.as_deref()).unwrap().0
     }
 
     /// Prepares the program's folder for a start. Returns the start point and the command line.
     fn start(&self) -> (StartPoint, String) {
-        let base = self.versions.start_point(&self.plan).unwrap();
-        let plan = self.versions.plan(&base, &self.plan).unwrap();
+        let base = self.states.start_point(&self.plan).unwrap();
+        let plan = self.states.plan(&base, &self.plan).unwrap();
         plan.create_folder(None).unwrap();
         (base, plan.command)
     }
@@ -137,7 +137,7 @@ fn a_new_version_begins_with_what_the_old_one_wrote() {
     fixture.write(&[("app", "two"), ("data", "new seed"), ("log", "empty"), ("theme", "dark")]);
     fs::remove_file(fixture.folder.path().join("shop/help")).unwrap();
     let new = fixture.add("run two");
-    fixture.versions.switch(&fixture.plan.home, &base, true, &at(9, new)).unwrap();
+    fixture.states.switch(&fixture.plan.home, &base, true, &at(9, new)).unwrap();
     let both = [("app", "two"), ("data", "full"), ("log", "lines"), ("theme", "dark")];
     for _ in 0..2 {
         let (base, line) = fixture.start();
@@ -153,11 +153,11 @@ fn a_version_that_executed_no_request_leaves_no_state() {
     let (first, home) = (fixture.start().0, &fixture.plan.home);
     fixture.program_writes("data", "1");
     let broken = fixture.add("broken");
-    fixture.versions.switch(home, &first, true, &at(5, broken)).unwrap();
+    fixture.states.switch(home, &first, true, &at(5, broken)).unwrap();
     let (base, _) = fixture.start();
     fixture.program_writes("data", "spoilt at the start");
     // The operators roll back to the first version.
-    fixture.versions.switch(home, &base, false, &at(7, first.version)).unwrap();
+    fixture.states.switch(home, &base, false, &at(7, first.version)).unwrap();
     let (base, line) = fixture.start();
     assert_eq!((base.next, &line[..]), (Index(7), "run"));
     assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
@@ -167,7 +167,7 @@ fn a_version_that_executed_no_request_leaves_no_state() {
     fixture.program_writes("data", "1");
     fixture.write(&[("app", "two")]);
     let new = fixture.add("run");
-    fixture.versions.switch(&fixture.plan.home, &first, false, &at(3, new)).unwrap();
+    fixture.states.switch(&fixture.plan.home, &first, false, &at(3, new)).unwrap();
     assert_eq!((fixture.start().0.next, fixture.work()), (Index(3), owned(&[("app", "two")])));
 }
 
@@ -178,7 +178,7 @@ fn the_configured_version_applies_until_another_version_exists() {
     fixture.write(&[("app", "one and a half")]);
     let second = fixture.start().0;
     assert_ne!(first.version, second.version);
-    assert!(!fixture.versions.contains(&first.version), "the replaced version is removed");
+    assert!(!fixture.states.versions().contains(&first.version), "the replaced version is removed");
     fixture.write(&[("app", "two")]);
     fixture.add("run");
     assert_eq!(fixture.start().0, second, "the first version is fixed now");
@@ -192,15 +192,15 @@ fn a_crash_between_two_versions_leaves_one_of_them() {
     fixture.program_writes("data", "1");
     let new = fixture.add("two");
     // The folder was moved, but the manifest was not written.
-    let unfinished = fixture.versions.path().join("kept-4");
+    let unfinished = fixture.states.path().join("kept-4");
     fs::create_dir(&unfinished).unwrap();
     fs::rename(files::work(&fixture.plan.home), unfinished.join("work")).unwrap();
-    fs::create_dir(fixture.versions.path().join("unfinished-3")).unwrap();
-    fixture.versions.remove_unfinished();
-    assert!(!fixture.versions.path().join("unfinished-3").exists());
+    fs::create_dir(fixture.states.path().join("unfinished-3")).unwrap();
+    fixture.states.remove_unfinished();
+    assert!(!fixture.states.path().join("unfinished-3").exists());
     assert_eq!(fixture.start().0, base);
     fixture.program_writes("data", "1");
-    fixture.versions.switch(&fixture.plan.home, &base, true, &at(4, new)).unwrap();
+    fixture.states.switch(&fixture.plan.home, &base, true, &at(4, new)).unwrap();
     assert_eq!(fixture.start().0.next, Index(4));
     assert_eq!(fixture.work(), owned(&[("app", "one"), ("data", "1")]));
 }
@@ -211,7 +211,7 @@ fn a_missing_version_that_the_configuration_supplies_replaces_the_old_files() {
     let (first, _) = fixture.start();
     fixture.program_writes("data", "1");
     let missing = Fixture::new(&[("app", "two")]).add("run");
-    fixture.versions.switch(&fixture.plan.home, &first, true, &at(4, missing)).unwrap();
+    fixture.states.switch(&fixture.plan.home, &first, true, &at(4, missing)).unwrap();
     fixture.write(&[("app", "two")]);
     assert_eq!(fixture.start().0.version, missing);
     assert_eq!(fixture.work(), owned(&[("app", "two"), ("data", "1")]));
@@ -219,22 +219,22 @@ fn a_missing_version_that_the_configuration_supplies_replaces_the_old_files() {
 
 #[test]
 fn a_deployment_sets_the_interval_and_later_ones_inherit_it() {
-    let Fixture { versions, folder: _folder, .. } = Fixture::new(&[]);
+    let Fixture { states, folder: _folder, .. } = Fixture::new(&[]);
     let deploy = |line: &str, checkpoint_entries, decided: &[Digest]| {
         let command = Preamble { checkpoint_entries, ..Preamble::NEWEST }.join(line);
-        versions.add_deployed(&command, None, decided).map(|(version, _)| version)
+        states.versions().add_deployed(&command, None, decided).map(|(version, _)| version)
     };
     let mut decided = Vec::new();
     for (line, given, interval) in
         [("a", None, 50), ("b", Some(20), 20), ("c", None, 20), ("d", Some(0), 0), ("e", None, 0)]
     {
         let version = deploy(line, given, &decided).unwrap();
-        assert_eq!(versions.interval_of(&version, Some(50)), Some(interval));
+        assert_eq!(states.versions().interval_of(&version, Some(50)), Some(interval));
         decided.push(version);
     }
     for (line, version) in [("a", decided[0]), ("c", decided[2])] {
-        remove(&versions.folder(&version)).unwrap();
-        assert_eq!(versions.interval_of(&version, Some(50)), None);
+        remove(&states.versions().folder(&version)).unwrap();
+        assert_eq!(states.versions().interval_of(&version, Some(50)), None);
         assert_eq!(deploy(line, None, &[version]), Ok(version), "a missing one gets its own value");
     }
     assert!(deploy("f", Some(9), &decided).is_err());
@@ -246,14 +246,14 @@ pub(super) fn with_checkpoint(replica: &tempfile::TempDir, next: u64, text: &str
 
 /// Writes a peer's newest state into the file that is being fetched.
 pub(super) fn fetch(source: &KeptStates, target: &KeptStates) -> PackedState {
-    let state = source.states().pop().unwrap();
+    let state = source.offered().pop().unwrap();
     target.write_fetched_part(0, &source.read_part(&state, 0, state.bytes).unwrap()).unwrap();
     state
 }
 
 /// Returns the entry and the data of the newest kept state.
-pub(super) fn kept(versions: &KeptStates) -> (u64, String) {
-    let (manifest, folder) = versions.newest().unwrap();
+pub(super) fn kept(states: &KeptStates) -> (u64, String) {
+    let (manifest, folder) = states.newest().unwrap();
     (manifest.next.0, fs::read_to_string(folder.join("work/shop.db")).unwrap())
 }
 
@@ -265,9 +265,9 @@ pub(super) fn replica(edition: u8) -> Fixture {
 }
 
 /// Lets its program write some data, and keeps and hashes that.
-pub(super) fn checkpoint(Fixture { versions, plan, .. }: &Fixture, next: u64, text: &str) {
-    let start = versions.start_point(plan).unwrap();
-    versions.plan(&start, plan).unwrap().create_folder(None).unwrap();
+pub(super) fn checkpoint(Fixture { states, plan, .. }: &Fixture, next: u64, text: &str) {
+    let start = states.start_point(plan).unwrap();
+    states.plan(&start, plan).unwrap().create_folder(None).unwrap();
     fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
     let state = NextState {
         next: Index(next),
@@ -275,16 +275,16 @@ pub(super) fn checkpoint(Fixture { versions, plan, .. }: &Fixture, next: u64, te
         version: start.version,
         layer: None,
     };
-    versions.switch(&plan.home, &start, true, &state).unwrap();
-    versions.pack_newest().unwrap();
+    states.switch(&plan.home, &start, true, &state).unwrap();
+    states.pack_newest().unwrap();
 }
 
 #[test]
 fn a_state_goes_from_one_replica_to_another_in_parts() {
     let folders: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let source = with_checkpoint(&folders[0], 9, "tea");
-    let state = source.states()[0];
-    assert_eq!(with_checkpoint(&folders[1], 9, "tea").states(), [state]);
+    let state = source.offered()[0];
+    assert_eq!(with_checkpoint(&folders[1], 9, "tea").offered(), [state]);
     let target = KeptStates::beside(&folders[2].path().join("program"));
     fs::create_dir_all(target.path()).unwrap();
     let mut from = 0;
@@ -296,7 +296,7 @@ fn a_state_goes_from_one_replica_to_another_in_parts() {
     let another = PackedState { digest: Digest([0; 32]), ..state };
     assert!(!target.adopt_fetched(&another).unwrap());
     assert!(target.adopt_fetched(&state).unwrap());
-    assert_eq!(target.states(), [state], "it can serve the file to others");
+    assert_eq!(target.offered(), [state], "it can serve the file to others");
     let (manifest, kept) = target.newest().unwrap();
     assert_eq!(manifest.next, Index(9));
     assert_eq!(fs::read_to_string(kept.join("work/shop.db")).unwrap(), "tea");
@@ -306,7 +306,7 @@ fn a_state_goes_from_one_replica_to_another_in_parts() {
 fn of_a_fetched_state_and_a_switch_the_first_to_reach_an_entry_is_kept() {
     let peer = tempfile::tempdir().unwrap();
     let source = with_checkpoint(&peer, 9, "tea");
-    let state = source.states()[0];
+    let state = source.offered()[0];
     let adopt =
         |target: &KeptStates| assert!(target.adopt_fetched(&fetch(&source, target)).unwrap());
     for switch_at in [7, 9] {
@@ -318,8 +318,8 @@ fn of_a_fetched_state_and_a_switch_the_first_to_reach_an_entry_is_kept() {
     let recovered = with_checkpoint(&replica, 9, "milk");
     adopt(&recovered);
     assert_eq!(kept(&recovered), (9, "milk".to_owned()));
-    assert!(recovered.states().contains(&state), "it is not fetched again");
-    assert!(!recovered.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
+    assert!(recovered.offered().contains(&state), "it is not fetched again");
+    assert!(!recovered.store.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn a_copy_has_one_whole_state_although_newer_ones_are_kept_meanwhile() {
             let (manifest, kept) = copy.newest().unwrap();
             let text = fs::read_to_string(kept.join("work/shop.db")).unwrap();
             assert_eq!((text, manifest.next.0), (position.to_string(), position.0));
-            assert!(copy.contains(&manifest.version));
+            assert!(copy.versions().contains(&manifest.version));
         }
     });
     let last = source.copy_to(&KeptStates::beside(&folder.path().join("last/program"))).unwrap();
@@ -347,45 +347,45 @@ fn a_copy_has_one_whole_state_although_newer_ones_are_kept_meanwhile() {
 #[test]
 fn an_erasure_leaves_no_older_state_and_no_spare_with_a_deleted_row() {
     let replica = replica(3);
-    let versions = &replica.versions;
+    let states = &replica.states;
     let holders = || {
-        let has_row = |name: &PathBuf| fs::read(versions.path().join(name)).unwrap() == b"row";
-        list_files(versions.path()).unwrap().into_iter().filter(has_row).count()
+        let has_row = |name: &PathBuf| fs::read(states.path().join(name)).unwrap() == b"row";
+        list_files(states.path()).unwrap().into_iter().filter(has_row).count()
     };
     for (next, text) in [(3, "row"), (5, "row"), (9, "deleted")] {
         checkpoint(&replica, next, text);
     }
-    versions.remove_state(&versions.states()[0]).unwrap();
-    versions.erase_before(Index(2)).unwrap();
+    states.remove_state(&states.offered()[0]).unwrap();
+    states.erase_before(Index(2)).unwrap();
     assert_eq!(holders(), 2, "a state and the spare");
-    versions.erase_before(Index(4)).unwrap();
+    states.erase_before(Index(4)).unwrap();
     assert_eq!(holders(), 1, "the spare is due before any state");
-    versions.erase_before(Index(5)).unwrap();
+    states.erase_before(Index(5)).unwrap();
     assert_eq!(holders(), 1, "the log continues this state");
-    let backup = versions.open_states();
-    versions.erase_before(Index(9)).unwrap();
+    let backup = states.open_states();
+    states.erase_before(Index(9)).unwrap();
     assert_eq!(holders(), 1, "the backup still reads it");
     drop(backup);
-    versions.erase_before(Index(8)).unwrap();
-    assert_eq!((holders(), kept(versions)), (0, (9, "deleted".to_owned())));
+    states.erase_before(Index(8)).unwrap();
+    assert_eq!((holders(), kept(states)), (0, (9, "deleted".to_owned())));
 }
 
 #[test]
 fn a_spare_of_unknown_age_is_erased_at_once() {
     let replica = replica(3);
     checkpoint(&replica, 9, "deleted");
-    let spare = files::spare(replica.versions.path());
+    let spare = files::spare(replica.states.path());
     fs::create_dir_all(spare.join("work")).unwrap();
-    replica.versions.erase_before(Index(0)).unwrap();
+    replica.states.erase_before(Index(0)).unwrap();
     assert!(!spare.exists());
 }
 
 #[test]
 fn a_start_removes_the_files_and_the_folders_that_a_crash_has_left() {
     let replica = replica(3);
-    let versions = &replica.versions;
-    fs::create_dir_all(versions.path().join(UNPACK_FOLDER).join("work")).unwrap();
-    versions.write_fetched_part(0, b"row").unwrap();
-    versions.remove_unfinished();
-    assert!(!versions.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
+    let states = &replica.states;
+    fs::create_dir_all(states.path().join(UNPACK_FOLDER).join("work")).unwrap();
+    states.write_fetched_part(0, b"row").unwrap();
+    states.remove_unfinished();
+    assert!(!states.store.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
 }

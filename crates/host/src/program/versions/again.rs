@@ -88,22 +88,23 @@ mod tests {
         for rules in [Preamble::default(), Preamble::NEWEST] {
             let [own, peer, empty] = [(); 3].map(|()| Fixture::new(&[("app", "one")]));
             let [first, _] = [&own, &peer].map(|replica| replica.add(&rules.join("run")));
-            own.versions.set_readiness(&first, None, Some(7)).unwrap();
-            let (second, _) = own.versions.add_again(&first).unwrap();
-            let (third, _) = own.versions.add_again(&second).unwrap();
-            assert_eq!(own.versions.add_again(&third), Ok((second, false)));
-            assert_eq!(own.versions.all().len(), 3);
-            assert_eq!(own.versions.stored_readiness(&third), (None, Some(7)));
-            own.versions.set_readiness(&third, None, Some(8)).unwrap();
-            own.versions.share_readiness(&third).unwrap();
-            assert_eq!(own.versions.stored_readiness(&second), (None, Some(8)));
-            assert!(own.versions.is_named_by(&third, &first.to_string()));
+            own.states.versions().set_readiness(&first, None, Some(7)).unwrap();
+            let (second, _) = own.states.versions().add_again(&first).unwrap();
+            let (third, _) = own.states.versions().add_again(&second).unwrap();
+            assert_eq!(own.states.versions().add_again(&third), Ok((second, false)));
+            assert_eq!(own.states.versions().all().len(), 3);
+            assert_eq!(own.states.versions().stored_readiness(&third), (None, Some(7)));
+            own.states.versions().set_readiness(&third, None, Some(8)).unwrap();
+            own.states.versions().share_readiness(&third).unwrap();
+            assert_eq!(own.states.versions().stored_readiness(&second), (None, Some(8)));
+            assert!(own.states.versions().is_named_by(&third, &first.to_string()));
             assert_eq!(
-                [third, Digest::ZERO].map(|version| peer.versions.derive(&version)),
+                [third, Digest::ZERO].map(|version| peer.states.versions().derive(&version)),
                 [Ok(true), Ok(false)]
             );
-            for Fixture { versions, plan, .. } in [&peer, &empty] {
-                let deployed = versions.add_deployed("run", plan.files.as_deref(), &[second]);
+            for Fixture { states, plan, .. } in [&peer, &empty] {
+                let deployed =
+                    states.versions().add_deployed("run", plan.files.as_deref(), &[second]);
                 assert_eq!(deployed.unwrap().0, second, "the same files propose nothing");
             }
         }
@@ -113,7 +114,7 @@ mod tests {
     fn a_version_whose_files_have_changed_is_not_copied() {
         let fixture = Fixture::new(&[("app", "one")]);
         let version = fixture.add("run");
-        fs::write(fixture.versions.folder(&version).join("files/app"), "two").unwrap();
-        assert!(fixture.versions.add_again(&version).is_err());
+        fs::write(fixture.states.versions().folder(&version).join("files/app"), "two").unwrap();
+        assert!(fixture.states.versions().add_again(&version).is_err());
     }
 }

@@ -19,18 +19,19 @@ use std::{
 impl ProgramVersions {
     /// Returns the store's folder.
     pub fn path(&self) -> &Path {
-        &self.0
+        self.store.path()
     }
 
     /// Copies the name of the first version. A replica must never take that from a backup.
     pub fn copy_first_to(&self, to: &Self) -> Result<(), FilesError> {
-        let first = self.0.join(FIRST_FILE);
-        ignore_not_found(copy_entry(&first, &to.0.join(FIRST_FILE))).map_err(FilesError::at(&first))
+        let first = self.path().join(FIRST_FILE);
+        ignore_not_found(copy_entry(&first, &to.path().join(FIRST_FILE)))
+            .map_err(FilesError::at(&first))
     }
 
     /// Returns the stored versions.
     pub fn all(&self) -> Vec<Digest> {
-        self.names().filter_map(|name| parse_digest(&name)).collect()
+        self.store.names().filter_map(|name| parse_digest(&name)).collect()
     }
 
     /// Lists what a version's hash covers only in part, or not at all: its links and its readiness.
@@ -44,8 +45,11 @@ impl ProgramVersions {
     /// Lists the paths outside the store that its versions need, and that a backup therefore lacks.
     pub fn outside_paths(&self) -> Vec<PathBuf> {
         let mut paths = Vec::new();
-        for files in
-            self.names().filter_map(|it| parse_digest(&it)).map(|it| self.folder(&it).join("files"))
+        for files in self
+            .store
+            .names()
+            .filter_map(|it| parse_digest(&it))
+            .map(|it| self.folder(&it).join("files"))
         {
             let links = linked::outward_links(&files).unwrap_or_default().into_iter();
             let outside = links.filter(|it| !linked::folder_of(&files).join(it).exists());
@@ -70,7 +74,8 @@ impl ProgramVersions {
                 .map_err(FilesError::at(&folder))?;
         }
         if !versions.is_empty() {
-            crate::program::files::entries::sync_all(&to.0).map_err(FilesError::at(&to.0))?;
+            crate::program::files::entries::sync_all(to.path())
+                .map_err(FilesError::at(to.path()))?;
         }
         Ok(versions.len())
     }
@@ -123,13 +128,13 @@ mod tests {
     fn a_version_keeps_its_readiness_and_is_refused_once_its_files_have_changed() {
         let folder = tempfile::tempdir().unwrap();
         let [source, copy, other] = ["a", "b", "c"].map(|name| store(folder.path(), name));
-        let (version, _) = source.add("run", None).unwrap();
-        fs::create_dir(source.folder(&version).join("files/__pycache__")).unwrap();
-        source.set_readiness(&version, Some("up".to_owned()), None).unwrap();
+        let (version, _) = source.versions().add("run", None).unwrap();
+        fs::create_dir(source.versions().folder(&version).join("files/__pycache__")).unwrap();
+        source.versions().set_readiness(&version, Some("up".to_owned()), None).unwrap();
         assert_eq!(source.copy_to(&copy), Ok(CopiedVersions { versions: 1, kept: None }));
-        assert!(!copy.folder(&version).join("files/__pycache__").exists());
-        assert_eq!(copy.stored_readiness(&version), (Some("up".to_owned()), None));
-        fs::write(source.folder(&version).join("files/added"), "").unwrap();
+        assert!(!copy.versions().folder(&version).join("files/__pycache__").exists());
+        assert_eq!(copy.versions().stored_readiness(&version), (Some("up".to_owned()), None));
+        fs::write(source.versions().folder(&version).join("files/added"), "").unwrap();
         assert!(source.copy_to(&other).unwrap_err().to_string().contains("changed after"));
     }
 }

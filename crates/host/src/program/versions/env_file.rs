@@ -107,13 +107,13 @@ impl EnvFile {
 
 impl ProgramVersions {
     pub(crate) fn env_file_path(&self, hash: &Digest) -> PathBuf {
-        self.root_folder(hash).with_extension("env")
+        self.roots().folder(hash).with_extension("env")
     }
 
     /// Stores variables, which must have this hash.
     pub fn add_env_file(&self, hash: &Digest, file: &EnvFile) -> Result<(), FilesError> {
         file.check_hash(hash)?;
-        self.create_once(&self.env_file_path(hash), |copy| {
+        self.store.create_once(&self.env_file_path(hash), |copy| {
             file.write(copy).map_err(FilesError::at(copy))
         })
     }

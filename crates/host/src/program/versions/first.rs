@@ -61,12 +61,12 @@ impl ProgramVersions {
         if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
             return Ok(known);
         }
-        let path = self.0.join(FIRST_FILE);
+        let path = self.path().join(FIRST_FILE);
         let (version, _) =
             self.add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.clone()))?;
         // After damage, the original may have been edited since it executed the log.
         if let Some(known) = known
-            && self.has_damaged_files()
+            && self.store.damaged_names().next().is_some()
         {
             return Ok(known);
         }
@@ -91,12 +91,12 @@ impl ProgramVersions {
 
     /// Returns the version that executed the start of the log, if the store names it.
     pub fn stored_first(&self) -> Option<Digest> {
-        Digest::from_wire(&fs::read(self.0.join(FIRST_FILE)).ok()?, 32).ok()
+        Digest::from_wire(&fs::read(self.path().join(FIRST_FILE)).ok()?, 32).ok()
     }
 
     fn has_others(&self, version: &Digest) -> bool {
         let version = version.to_string();
-        self.names().any(|name| name.len() == version.len() && name != version)
+        self.store.names().any(|name| name.len() == version.len() && name != version)
     }
 
     /// Returns the hashes of the first version, once they are noted.

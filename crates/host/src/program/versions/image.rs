@@ -162,7 +162,7 @@ impl ImageStart {
         let Some((id, rules)) = rules.root_hash().zip(rules.image.as_ref()) else {
             return Ok(None);
         };
-        let (config, root) = (store.image_config(id)?, store.root_folder(&id));
+        let (config, root) = (store.roots().image_config(id)?, store.roots().folder(&id));
         let start = || {
             Ok(Some(Self {
                 port: config.port(rules)?,

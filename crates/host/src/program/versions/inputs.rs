@@ -19,7 +19,7 @@ impl ProgramVersions {
         command: &str,
     ) -> Result<PreparedInputs, FilesError> {
         let (rules, line) = Preamble::split(command).unwrap_or_default();
-        rules.root_id().into_iter().try_for_each(|root| self.unpack_root(root))?;
+        rules.root_id().into_iter().try_for_each(|root| self.roots().unpack(root))?;
         let image = ImageStart::of(self, &rules, line)?;
         let mut variables = image.as_ref().map(|image| image.variables.clone()).unwrap_or_default();
         if let Some(hash) = rules.env_file_hash() {
@@ -32,7 +32,7 @@ impl ProgramVersions {
     pub fn missing_inputs(&self, version: &Digest) -> Vec<(&'static str, Digest)> {
         let (rules, mut missing) = (self.rules_of(version).unwrap_or_default(), Vec::new());
         if let Some(root) = rules.root_id()
-            && !self.root_archive(root).path.exists()
+            && !self.roots().archive(root).path.exists()
         {
             missing.push((root.option(), root.hash()));
         }
@@ -53,9 +53,9 @@ impl ProgramVersions {
     pub(super) fn copy_inputs(&self, source: &Self, version: &Digest) -> Result<(), FilesError> {
         let rules = self.rules_of(version).unwrap_or_default();
         if let Some(root) = rules.root_id()
-            && source.root_archive(root).path.exists()
+            && source.roots().archive(root).path.exists()
         {
-            self.add_root(root, &source.root_archive(root).path)?;
+            self.roots().add(root, &source.roots().archive(root).path)?;
         }
         match rules.env_file_hash() {
             Some(hash) if source.env_file_path(&hash).exists() => {
@@ -74,7 +74,7 @@ impl ProgramVersions {
         if let (Some(root), Some(archive)) = (rules.root_id(), &plan.root)
             && archive.exists()
         {
-            self.add_root(root, archive)?;
+            self.roots().add(root, archive)?;
         }
         match (rules.env_file_hash(), &plan.env_file) {
             (Some(hash), Some(file)) if file.exists() => self.copy_env_file(&hash, file),

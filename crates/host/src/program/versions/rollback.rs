@@ -107,7 +107,7 @@ mod tests {
         ] {
             let fixture = Fixture::new(&[]);
             let all = [new, served, running].map(|version| add(&fixture, version));
-            let found = fixture.versions.goes_back(&all[0], &all[1], &all[2]);
+            let found = fixture.states.versions().goes_back(&all[0], &all[1], &all[2]);
             assert_eq!(found, Ok(Some(goes_back)), "{served}, {running}, {new}");
         }
     }
@@ -118,7 +118,7 @@ mod tests {
         let fixture = Fixture::new(&[]);
         let running = add(&fixture, "run 2 edition-3");
         for (new, goes_back) in [("run 1 edition-3", Some(true)), ("run 3 edition-3", None)] {
-            let found = fixture.versions.goes_back(&add(&fixture, new), &served, &running);
+            let found = fixture.states.versions().goes_back(&add(&fixture, new), &served, &running);
             assert_eq!(found, Ok(goes_back), "{new}");
         }
     }

@@ -23,6 +23,7 @@ pub(crate) mod image;
 mod layers;
 mod lookup;
 mod replaced;
+pub(super) mod stored;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -32,31 +33,21 @@ pub use image::ImageConfig;
 pub(crate) use layers::USER_FILE_BYTES_MAX;
 pub(crate) use lookup::{Found, Lookup};
 
-use super::{ProgramVersions, UNFINISHED_PREFIX};
 use crate::{
-    program::{
-        FilesError, Preamble,
-        files::{hash_file, remove, sync_all},
-    },
+    program::{FilesError, Preamble, files::hash_file},
     text::parse_digest,
 };
 use entries::{BYTES_MAX, refuse};
 use flat::FlatRoot;
 use image::ImageFile;
-use quorate_system::{
-    files::{make_folder, rename},
-    locked,
-};
 use quorate_types::Digest;
 use std::{
     env,
     fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
-    time::Instant,
+    sync::Arc,
 };
-use tracing::info;
 use tree::Tree;
 
 /// The name of a version's root.
@@ -208,75 +199,6 @@ fn split_pin(name: &Path) -> io::Result<(&Path, Option<Digest>)> {
         Some(None) => refuse(format!("{PREFIX} takes 64 hex digits")),
         None if name.exists() => Ok((name, None)),
         None => refuse("there is no such file; make one with `docker save IMAGE > image.tar`"),
-    }
-}
-
-impl ProgramVersions {
-    fn roots_folder(&self) -> PathBuf {
-        self.0.join("roots")
-    }
-
-    /// Returns the folder into which a root is unpacked.
-    pub(crate) fn root_folder(&self, root: &Digest) -> PathBuf {
-        self.roots_folder().join(root.to_string())
-    }
-
-    pub(crate) fn root_archive(&self, root: RootId) -> RootArchive {
-        RootArchive { path: self.root_folder(&root.hash()).with_extension("tar"), id: root }
-    }
-
-    /// Stores a copy of an archive, which must hold this root.
-    pub fn add_root(&self, root: RootId, source: &Path) -> Result<(), FilesError> {
-        self.create_once(&self.root_archive(root).path, |copy| {
-            root.store(source, copy).map_err(root.refusal(source))
-        })
-    }
-
-    pub(crate) fn image_config(&self, id: Digest) -> Result<ImageConfig, FilesError> {
-        let path = self.root_archive(RootId::Image(id)).path;
-        ImageFile::open_stored(&path, &id).map(ImageFile::into_config).map_err(refusal(&path, true))
-    }
-
-    /// Unpacks a stored root, unless that was done before.
-    pub(crate) fn unpack_root(&self, root: RootId) -> Result<(), FilesError> {
-        let archive = self.root_archive(root).path;
-        if !archive.exists() {
-            let reason = format!("it is missing; pass it with {}", root.option());
-            return Err(root.refusal(&archive)(io::Error::other(reason)));
-        }
-        self.unmark_replaced(&root.hash());
-        self.create_once(&self.root_folder(&root.hash()), |folder| {
-            let unpack = || match root {
-                RootId::Image(id) => ImageFile::open_stored(&archive, &id)?.unpack(folder),
-                RootId::Flat(_) => {
-                    root.check(&archive).and_then(|()| FlatRoot::read(&archive)?.write(folder))
-                }
-            };
-            unpack().map_err(root.refusal(&archive))
-        })
-    }
-
-    /// Creates a file or a folder under another name first, so that a crash leaves all or nothing.
-    pub(crate) fn create_once(
-        &self,
-        path: &Path,
-        create: impl FnOnce(&Path) -> Result<(), FilesError>,
-    ) -> Result<(), FilesError> {
-        static CREATING: Mutex<()> = Mutex::new(());
-        // A restart must not wait for another root.
-        let _alone = (!path.exists()).then(|| locked(&CREATING));
-        if path.exists() {
-            return Ok(());
-        }
-        let scratch = self.0.join(format!("{UNFINISHED_PREFIX}root"));
-        let (new, to_error) = (scratch.join("new"), FilesError::at(path));
-        remove(&scratch)?;
-        make_folder(&scratch).and(make_folder(&path.with_file_name(""))).map_err(&to_error)?;
-        let began = Instant::now();
-        let commit = |()| sync_all(&scratch).and_then(|()| rename(&new, path)).map_err(&to_error);
-        create(&new).and_then(commit).and(remove(&scratch))?;
-        info!(path = %path.display(), ms = began.elapsed().as_millis(), "stored for the program");
-        Ok(())
     }
 }
 

@@ -74,7 +74,7 @@ impl ProgramVersions {
             if let Some(root) = rules.root_id()
                 && earlier.iter().all(|other| other.root != rules.root)
             {
-                self.root_archive(root).check_processor().map_err(io::Error::other)?;
+                self.roots().archive(root).check_processor().map_err(io::Error::other)?;
             }
             Ok(command)
         })?;
@@ -203,8 +203,12 @@ mod tests {
         let supply = |rules: &Preamble, hints: &[Preamble]| {
             let decided = peer.add(&rules.join("run"));
             let hints = &Hints { rules: hints.to_vec(), accepted: None };
-            let added =
-                own.versions.add_with_hints("run", own.plan.files.as_deref(), &[decided], hints);
+            let added = own.states.versions().add_with_hints(
+                "run",
+                own.plan.files.as_deref(),
+                &[decided],
+                hints,
+            );
             added.map(|(version, _is_new)| version == decided)
         };
         let inherited = Preamble { checkpoint_entries: Some(77), ..Preamble::NEWEST };

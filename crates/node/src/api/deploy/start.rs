@@ -156,7 +156,8 @@ impl<'a> RunningStart<'a> {
         let Some(running) = self.deployments.version else { return Ok(Some(false)) };
         let Some(served) = self.last_served().await? else { return Ok(None) };
         let states = self.states.clone();
-        let goes_back = blocking(move || states.goes_back(&version, &served, &running)).await?;
+        let goes_back =
+            blocking(move || states.versions().goes_back(&version, &served, &running)).await?;
         goes_back.map_err(|error| Refusal::new(500, error.code(), error.to_string()))
     }
 

@@ -27,14 +27,14 @@ impl Cluster {
         let (policy, keys) = members();
         let replicas = folders.iter().enumerate().map(|(i, folder)| {
             let home = folder.path().join("program");
-            let versions = match texts.get(i) {
+            let states = match texts.get(i) {
                 Some(text) => KeptStates::kept_for_test(&home, 9, text),
                 None => KeptStates::beside(&home),
             };
             std::fs::create_dir_all(folder.path().join("versions")).unwrap();
             let me = ReplicaId(i.try_into().unwrap());
             let signatures = SignatureCollector::new(me, policy.clone(), keys[i].clone());
-            SyncDriver::new(Checkpoints::new(versions, me, committee, Some(10), false), signatures)
+            SyncDriver::new(Checkpoints::new(states, me, committee, Some(10), false), signatures)
         });
         Self { replicas: replicas.collect(), folders, policy }
     }
@@ -98,9 +98,9 @@ async fn a_replica_without_its_disk_fetches_a_checkpoint_despite_a_byzantine_pee
     for _ in 0..3 {
         cluster.run_round(&pruned, forge).await;
     }
-    let versions = &cluster.replicas[3].checkpoints.versions;
-    let state = versions.states();
-    assert_eq!(state, cluster.replicas[1].checkpoints.versions.states());
+    let states = &cluster.replicas[3].checkpoints.states;
+    let state = states.offered();
+    assert_eq!(state, cluster.replicas[1].checkpoints.states.offered());
     let kept = cluster.folders[3].path().join("versions/kept-9/work/shop.db");
     assert_eq!(std::fs::read_to_string(kept).unwrap(), "tea");
 }
@@ -128,8 +128,8 @@ async fn a_state_is_signed_once_another_member_has_sent_a_valid_signature() {
         cluster.run_round(&[0; 3], forge).await;
     }
     let signers = cluster.replicas.iter().map(|replica| {
-        let store = &replica.checkpoints.versions;
-        let state = store.states()[0];
+        let store = &replica.checkpoints.states;
+        let state = store.offered()[0];
         store.signatures(&state).verify(&state, &cluster.policy)
     });
     assert_eq!(Vec::from_iter(signers), [Some(vec![ReplicaId(0), ReplicaId(2)]), None, None]);
@@ -182,13 +182,13 @@ async fn a_replica_that_knows_no_interval_announces_nothing_but_can_fetch() {
     for _ in 0..3 {
         cluster.run_round(&[9; 4], only_asks).await;
     }
-    assert_eq!(cluster.replicas[3].checkpoints.versions.states().len(), 1);
+    assert_eq!(cluster.replicas[3].checkpoints.states.offered().len(), 1);
 }
 
 #[tokio::test]
 async fn the_parts_of_a_fetch_that_has_ended_are_deleted() {
     let mut cluster = Cluster::new(&["tea"], 1);
-    let store = cluster.replicas[0].checkpoints.versions.clone();
+    let store = cluster.replicas[0].checkpoints.states.clone();
     store.write_fetched_part(0, b"a deleted row").unwrap();
     let file = store.path().join("unfinished-state");
     assert!(file.exists());

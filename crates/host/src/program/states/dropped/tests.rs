@@ -41,9 +41,9 @@ fn prepare(fixture: &Fixture, (rules, shipped): Version<'_>) -> String {
 fn run(version: Version<'_>, written: &str) -> (Fixture, Digest) {
     let mut fixture = Fixture::new(&[]);
     fixture.plan.command = prepare(&fixture, version);
-    let Fixture { versions, plan, .. } = &fixture;
-    let start = versions.start_point(plan).unwrap();
-    versions.plan(&start, plan).unwrap().create_folder(None).unwrap();
+    let Fixture { states, plan, .. } = &fixture;
+    let start = states.start_point(plan).unwrap();
+    states.plan(&start, plan).unwrap().create_folder(None).unwrap();
     let work = files::work(&plan.home);
     for name in written.split_whitespace() {
         if let Some(name) = name.strip_prefix("~/") {
@@ -57,9 +57,9 @@ fn run(version: Version<'_>, written: &str) -> (Fixture, Digest) {
     (fixture, start.version)
 }
 
-fn keep(Fixture { versions, plan, .. }: &Fixture, version: Digest) {
+fn keep(Fixture { states, plan, .. }: &Fixture, version: Digest) {
     let state = NextState { next: Index(5), time: UnixMillis(5), version, layer: None };
-    versions.switch(&plan.home, &versions.start_point(plan).unwrap(), true, &state).unwrap();
+    states.switch(&plan.home, &states.start_point(plan).unwrap(), true, &state).unwrap();
 }
 
 fn dropped(
@@ -73,7 +73,7 @@ fn dropped(
         keep(&fixture, running);
     }
     let new = fixture.add(&prepare(&fixture, new));
-    fixture.versions.dropped_by(&new, (&fixture.plan.home, &running), carried).unwrap()
+    fixture.states.dropped_by(&new, (&fixture.plan.home, &running), carried).unwrap()
 }
 
 fn names(paths: &[&Path]) -> String {
@@ -169,8 +169,8 @@ fn a_member_without_the_old_version_still_finds_stranded_files() {
     let (fixture, old) = run(("", "app.py"), "shop.db");
     keep(&fixture, old);
     let new = fixture.add(&prepare(&fixture, ("volume-/data", "")));
-    fs::remove_dir_all(fixture.versions.folder(&old)).unwrap();
-    let dropped = fixture.versions.dropped_by(&new, (&fixture.plan.home, &old), CarriedFiles::Kept);
+    fs::remove_dir_all(fixture.states.versions().folder(&old)).unwrap();
+    let dropped = fixture.states.dropped_by(&new, (&fixture.plan.home, &old), CarriedFiles::Kept);
     assert_eq!(names(&dropped.unwrap().stranded.outside(&[], 9)), "shop.db");
 }
 
@@ -181,7 +181,7 @@ fn a_move_counts_only_if_the_start_that_made_it_is_kept() {
     write(&files::work(&fixture.plan.home), "data/shop.db", "moved");
     let new = fixture.add(&prepare(&fixture, ("volume-/data", "")));
     for (carried, stranded) in [(CarriedFiles::Live, ""), (CarriedFiles::Kept, "shop.db")] {
-        let dropped = fixture.versions.dropped_by(&new, (&fixture.plan.home, &old), carried);
+        let dropped = fixture.states.dropped_by(&new, (&fixture.plan.home, &old), carried);
         assert_eq!(names(&dropped.unwrap().stranded.outside(&[], 9)), stranded);
     }
 }

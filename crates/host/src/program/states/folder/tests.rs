@@ -37,14 +37,14 @@ fn fixture(rules: Preamble) -> Fixture {
     }
     fixture.write(&[("d/a", "2")]);
     fixture.plan.command = rules.join("run");
-    fixture.versions.open().unwrap();
+    fixture.states.open().unwrap();
     fixture
 }
 
 impl Instance {
     fn start(fixture: Fixture, now_s: u64) -> Self {
-        let start = fixture.versions.start_point(&fixture.plan).unwrap();
-        let plan = fixture.versions.plan(&start, &fixture.plan).unwrap();
+        let start = fixture.states.start_point(&fixture.plan).unwrap();
+        let plan = fixture.states.plan(&start, &fixture.plan).unwrap();
         let time = Some(UNIX_EPOCH + Duration::from_secs(now_s));
         plan.create_folder(time).unwrap();
         Self { fixture, start, times: plan.watch_times(time).unwrap() }
@@ -59,23 +59,23 @@ impl Instance {
         let (version, layer) =
             (version.unwrap_or(start.version), Some(KeptLayer::at(Position(next))));
         let state = NextState { next: Index(next), time: UnixMillis(next), version, layer };
-        fixture.versions.switch(&fixture.plan.home, &start, true, &state).unwrap();
+        fixture.states.switch(&fixture.plan.home, &start, true, &state).unwrap();
         Self::start(fixture, next)
     }
 
     fn packed(&self) -> PackedState {
-        self.fixture.versions.pack_newest().unwrap();
-        self.fixture.versions.states().pop().unwrap()
+        self.fixture.states.pack_newest().unwrap();
+        self.fixture.states.offered().pop().unwrap()
     }
 
     /// Returns a replica or a sequencer that has fetched the newest state.
     fn fetched(&self, is_sequencer: bool) -> Self {
         let (state, other) = (self.packed(), fixture(self.fixture.plan.rules()));
-        let bytes = self.fixture.versions.read_part(&state, 0, state.bytes).unwrap();
-        other.versions.write_fetched_part(0, &bytes).unwrap();
+        let bytes = self.fixture.states.read_part(&state, 0, state.bytes).unwrap();
+        other.states.write_fetched_part(0, &bytes).unwrap();
         match is_sequencer {
-            true => assert!(other.versions.adopt_by_position(&state).unwrap().is_some()),
-            false => assert!(other.versions.adopt_fetched(&state).unwrap()),
+            true => assert!(other.states.adopt_by_position(&state).unwrap().is_some()),
+            false => assert!(other.states.adopt_fetched(&state).unwrap()),
         }
         Self::start(other, state.next.0)
     }
@@ -177,27 +177,29 @@ fn a_deployment_keeps_deletions_and_dates_only_what_it_changes() {
 #[test]
 fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     let instance = Instance::start(fixture(Preamble::default()), 1);
-    let (versions, files) =
-        (instance.fixture.versions.clone(), instance.fixture.plan.files.clone());
+    let (states, files) = (instance.fixture.states.clone(), instance.fixture.plan.files.clone());
     let deploy = |line: &str, decided: &[Digest]| {
-        versions.add_deployed(line, files.as_deref(), decided).unwrap().0
+        states.versions().add_deployed(line, files.as_deref(), decided).unwrap().0
     };
     let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
     assert_eq!(
-        status(&versions, Some(old), Audience::Public).warnings[0].code,
+        status(states.versions(), Some(old), Audience::Public).warnings[0].code,
         "program-old-folder-rules"
     );
-    assert!(status(&versions, Some(old), Audience::Public).lacks_trace());
-    assert!(!status(&versions, None, Audience::Public).lacks_trace(), "unknown rules may have it");
+    assert!(status(states.versions(), Some(old), Audience::Public).lacks_trace());
+    assert!(
+        !status(states.versions(), None, Audience::Public).lacks_trace(),
+        "unknown rules may have it"
+    );
     assert_eq!(
-        status(&versions, Some(deploy("later", &[opted])), Audience::Public).agree,
+        status(states.versions(), Some(deploy("later", &[opted])), Audience::Public).agree,
         Preamble::NEWEST.names()
     );
     let traced = deploy(&Preamble::of_names(&["trace".into()]).unwrap().join("run"), &[opted]);
     assert_eq!(deploy("run", &[opted, traced]), traced, "a version inherits the last mechanisms");
     let none = Preamble { mechanisms: Some([].into()), ..Preamble::NEWEST };
     assert_eq!(deploy(&none.join("run"), &[traced]), opted);
-    fs::remove_dir_all(versions.folder(&old)).unwrap();
+    fs::remove_dir_all(states.versions().folder(&old)).unwrap();
     assert_eq!(deploy("old", &[old, opted]), old);
 
     // The state follows the rules of its writer, so the file returns once.
@@ -210,19 +212,23 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
 #[test]
 fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
     let instance = Instance::start(fixture(Preamble { edition: 0, ..Preamble::NEWEST }), 1);
-    let (versions, files) = (&instance.fixture.versions, instance.fixture.plan.files.as_deref());
-    let deploy =
-        |line: &str, decided: &[Digest]| versions.add_deployed(line, files, decided).unwrap().0;
+    let (states, files) = (&instance.fixture.states, instance.fixture.plan.files.as_deref());
+    let deploy = |line: &str, decided: &[Digest]| {
+        states.versions().add_deployed(line, files, decided).unwrap().0
+    };
     let (old, raised) = (deploy("next", &[]), deploy(&Preamble::NEWEST.join("next"), &[]));
-    assert_eq!(status(versions, Some(old), Audience::Public).agree, ["folder", "contained"]);
     assert_eq!(
-        status(versions, Some(old), Audience::Public).warnings[0].code,
+        status(states.versions(), Some(old), Audience::Public).agree,
+        ["folder", "contained"]
+    );
+    assert_eq!(
+        status(states.versions(), Some(old), Audience::Public).warnings[0].code,
         "program-old-edition"
     );
-    assert_eq!(status(versions, Some(raised), Audience::Public).warnings, []);
+    assert_eq!(status(states.versions(), Some(raised), Audience::Public).warnings, []);
     assert_eq!(deploy("next", &[raised]), raised);
     for missing in [old, raised] {
-        fs::remove_dir_all(versions.folder(&missing)).unwrap();
+        fs::remove_dir_all(states.versions().folder(&missing)).unwrap();
         assert_eq!(deploy("next", &[old, raised]), missing);
     }
 }
@@ -230,20 +236,20 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
 #[test]
 fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
     let instance = Instance::start(fixture(Preamble::default()), 1);
-    let (versions, files) = (&instance.fixture.versions, instance.fixture.plan.files.as_deref());
+    let (states, files) = (&instance.fixture.states, instance.fixture.plan.files.as_deref());
     let deploy = |names: &[&str], decided: &[Digest]| {
         let names: Vec<_> = ["folder"].iter().chain(names).map(|it| it.to_string()).collect();
         let line = Preamble::of_names(&names).unwrap().join("next");
-        versions.add_deployed(&line, files, decided).ok().map(|it| it.0)
+        states.versions().add_deployed(&line, files, decided).ok().map(|it| it.0)
     };
     assert_eq!(["trace", "edition-1"].map(|it| deploy(&[it, "own-port-6400"], &[])), [None; 2]);
     let version = deploy(&["trace", "edition-1", "own-port-6400"], &[]).unwrap();
     assert_eq!(
-        status(versions, Some(version), Audience::Public).agree.last().unwrap(),
+        status(states.versions(), Some(version), Audience::Public).agree.last().unwrap(),
         "own-port-6400"
     );
     assert_eq!(deploy(&[], &[version]), Some(version));
-    fs::remove_dir_all(versions.folder(&version)).unwrap();
+    fs::remove_dir_all(states.versions().folder(&version)).unwrap();
     assert_eq!(deploy(&["own-port-6400"], &[version]), Some(version));
 }
 

@@ -13,32 +13,32 @@ impl Fixture {
         let (start, _) = self.start();
         data.iter().for_each(|data| self.program_writes("data", data));
         let state = NextState { layer: Some(layer), ..at(next, start.version) };
-        self.versions.switch(&self.plan.home, &start, data.is_some(), &state).unwrap();
+        self.states.switch(&self.plan.home, &start, data.is_some(), &state).unwrap();
     }
 
     fn packed(&self) -> (PackedState, Vec<u8>) {
-        self.versions.pack_newest().unwrap();
-        let state = *self.versions.states().last().unwrap();
-        (state, self.versions.read_part(&state, 0, state.bytes).unwrap())
+        self.states.pack_newest().unwrap();
+        let state = *self.states.offered().last().unwrap();
+        (state, self.states.read_part(&state, 0, state.bytes).unwrap())
     }
 
     /// Returns the names in the store, except for the versions and the spare.
     fn leftovers(&self) -> Vec<String> {
         let is_version = |name: &str| name.len() == 64 || ["first", "spare"].contains(&name);
-        let mut names: Vec<_> = self.versions.names().filter(|it| !is_version(it)).collect();
+        let mut names: Vec<_> = self.states.store.names().filter(|it| !is_version(it)).collect();
         names.sort();
         names
     }
 
     fn adopt(&self, (state, bytes): &(PackedState, Vec<u8>)) -> Option<(Index, KeptLayer)> {
-        self.versions.write_fetched_part(0, bytes).unwrap();
-        self.versions.adopt_by_position(state).unwrap()
+        self.states.write_fetched_part(0, bytes).unwrap();
+        self.states.adopt_by_position(state).unwrap()
     }
 }
 
 fn program() -> Fixture {
     let fixture = Fixture::new(&[("app", "one")]);
-    fixture.versions.open().unwrap();
+    fixture.states.open().unwrap();
     fixture
 }
 
@@ -48,19 +48,19 @@ fn the_manifest_commits_the_layer_also_in_a_reused_folder() {
     replica.keep(5, layer(10), Some("tea"));
     let before = replica.packed();
     // The next switch wrote its layer, and was killed before its manifest.
-    let folder = replica.versions.path().join("kept-5");
+    let folder = replica.states.path().join("kept-5");
     layer(20).write(&folder, Index(9)).unwrap();
     let (start, _) = replica.start();
     assert_eq!((start.next, start.read_layer().unwrap()), (Index(5), Some(layer(10))));
-    fs::remove_file(replica.versions.path().join(format!("state-5-{}.index", before.0.digest)))
+    fs::remove_file(replica.states.path().join(format!("state-5-{}.index", before.0.digest)))
         .unwrap();
     assert_eq!(replica.packed(), before, "a leftover is not packed");
     replica.keep(9, layer(20), None);
     let (start, _) = replica.start();
     assert_eq!((start.read_layer().unwrap(), &*start.seed()), (Some(layer(20)), "position 20"));
     assert_eq!(replica.work(), owned(&[("app", "one"), ("data", "tea")]));
-    assert_eq!(replica.versions.read_part(&before.0, 0, u64::MAX).unwrap(), before.1);
-    replica.versions.remove_state(&before.0).unwrap();
+    assert_eq!(replica.states.read_part(&before.0, 0, u64::MAX).unwrap(), before.1);
+    replica.states.remove_state(&before.0).unwrap();
     assert_eq!(fs::read_dir(folder.join("layer")).unwrap().count(), 2);
 }
 
@@ -72,8 +72,8 @@ fn replicas_pack_equal_bytes_whether_they_executed_or_fetched_the_previous_state
     }
     let (state, bytes) = one.packed();
     assert_eq!(other.packed().1, bytes);
-    fetcher.versions.write_fetched_part(0, &bytes).unwrap();
-    assert!(fetcher.versions.adopt_fetched(&state).unwrap());
+    fetcher.states.write_fetched_part(0, &bytes).unwrap();
+    assert!(fetcher.states.adopt_fetched(&state).unwrap());
     assert_eq!(fetcher.start().0.read_layer().unwrap(), Some(layer(10)));
     for replica in [&one, &fetcher] {
         replica.keep(9, layer(20), None);
@@ -100,7 +100,7 @@ fn a_sequencer_keeps_a_fetched_state_under_its_position_unless_it_has_a_newer_on
     sequencer.keep(30, KeptLayer::at(Position(30)), Some("coffee"));
     assert_eq!(sequencer.adopt(&fetched), Some((Index(5), layer(20))));
     assert_eq!(sequencer.leftovers(), ["kept-30"]);
-    assert_eq!(sequencer.versions.kept_position(), Position(30));
+    assert_eq!(sequencer.states.kept_position(), Position(30));
 }
 
 #[test]
@@ -123,10 +123,10 @@ fn a_fetched_state_replaces_a_sequencers_own_at_the_same_position() {
 fn a_sequencer_refuses_the_state_of_a_chain_without_a_layer_2() {
     let (folder, sequencer) = (tempfile::tempdir().unwrap(), program());
     let base = KeptStates::kept_for_test(&folder.path().join("program"), 9, "tea");
-    let state = base.states()[0];
+    let state = base.offered()[0];
     let bytes = base.read_part(&state, 0, state.bytes).unwrap();
-    sequencer.versions.write_fetched_part(0, &bytes).unwrap();
-    let error = sequencer.versions.adopt_by_position(&state).unwrap_err();
+    sequencer.states.write_fetched_part(0, &bytes).unwrap();
+    let error = sequencer.states.adopt_by_position(&state).unwrap_err();
     assert!(error.to_string().contains("without a layer 2"), "{error}");
     assert_eq!(sequencer.leftovers(), [""; 0]);
 }
@@ -135,17 +135,17 @@ fn a_sequencer_refuses_the_state_of_a_chain_without_a_layer_2() {
 fn a_killed_sequencer_finds_the_last_committed_state_and_nothing_else() {
     let sequencer = program();
     sequencer.keep(10, KeptLayer::at(Position(10)), Some("water"));
-    let path = |name: &str| sequencer.versions.path().join(name);
+    let path = |name: &str| sequencer.states.path().join(name);
     copy_all(&path("kept-10"), &sequencer.folder.path().join("older")).unwrap();
     sequencer.keep(20, KeptLayer::at(Position(20)), Some("tea"));
     // One kill came before the older state was removed, and one before a manifest was written.
     fs::rename(sequencer.folder.path().join("older"), path("kept-10")).unwrap();
     KeptLayer::at(Position(30)).write(&path("kept-30"), Index(30)).unwrap();
     // Another came during an adoption, before the folder got its name.
-    sequencer.versions.write_fetched_part(0, b"quorate-instance").unwrap();
+    sequencer.states.write_fetched_part(0, b"quorate-instance").unwrap();
     copy_all(&path("kept-20"), &path("unfinished-kept")).unwrap();
-    assert_eq!(sequencer.versions.kept_position(), Position(20));
-    sequencer.versions.open().unwrap();
+    assert_eq!(sequencer.states.kept_position(), Position(20));
+    sequencer.states.open().unwrap();
     assert_eq!(sequencer.leftovers(), ["kept-20"]);
     assert_eq!(sequencer.start().0.seed(), "position 20");
     assert_eq!(sequencer.work(), owned(&[("app", "one"), ("data", "tea")]));

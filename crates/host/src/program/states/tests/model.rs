@@ -10,11 +10,13 @@ const STEPS: u8 = 40;
 impl KeptStates {
     /// Checks what the files alone show of the invariants.
     fn check_invariants(&self) {
-        for state in self.states() {
+        for state in self.offered() {
             let digest = self.open_bytes(&state).and_then(|bytes| hash_packed(&bytes));
             assert_eq!(digest.unwrap(), state.digest, "an offered state has its hash");
         }
-        for path in self.names().map(|name| self.path().join(name)).filter(|path| is_layout(path)) {
+        for path in
+            self.store.names().map(|name| self.path().join(name)).filter(|path| is_layout(path))
+        {
             let folder = Layout::open(&path, self.path()).unwrap().folder;
             assert!(read_manifest(&folder).is_some(), "a folder stays while an offer names it");
         }
@@ -36,36 +38,36 @@ impl Model {
     fn new(edition: u8) -> Self {
         let replica = replica(edition);
         checkpoint(&replica, 5, "first");
-        let offered = BTreeSet::from_iter(replica.versions.states());
+        let offered = BTreeSet::from_iter(replica.states.offered());
         Self { edition, replica, newest: (5, "first".to_owned()), offered, read: Vec::new() }
     }
 
     /// Takes a checkpoint. A program that executed nothing has written no `text`.
     fn switch(&mut self, text: Option<String>) {
-        let (Fixture { versions, plan, .. }, (start, _)) = (&self.replica, self.replica.start());
+        let (Fixture { states, plan, .. }, (start, _)) = (&self.replica, self.replica.start());
         if let Some(text) = &text {
             fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
         }
         let next = Index(self.newest.0 + 2);
         let state = NextState { next, time: TIME, version: start.version, layer: None };
-        versions.switch(&plan.home, &start, text.is_some(), &state).unwrap();
+        states.switch(&plan.home, &start, text.is_some(), &state).unwrap();
         self.newest = (next.0, text.unwrap_or(self.newest.1.clone()));
     }
 
     fn pack(&mut self) {
-        self.replica.versions.pack_newest().unwrap();
+        self.replica.states.pack_newest().unwrap();
         if self.offered.iter().all(|state| state.next.0 < self.newest.0) {
-            let state = self.replica.versions.states().pop().unwrap();
+            let state = self.replica.states.offered().pop().unwrap();
             assert_eq!(state.next.0, self.newest.0);
             self.offered.insert(state);
         }
     }
 
     fn fetch(&mut self, next: u64, text: String) {
-        let (peer, versions) = (replica(self.edition), &self.replica.versions);
+        let (peer, states) = (replica(self.edition), &self.replica.states);
         checkpoint(&peer, next, &text);
-        let state = fetch(&peer.versions, versions);
-        assert!(versions.adopt_fetched(&state).unwrap());
+        let state = fetch(&peer.states, states);
+        assert!(states.adopt_fetched(&state).unwrap());
         self.offered.insert(state);
         if next > self.newest.0 {
             self.newest = (next, text);
@@ -74,16 +76,16 @@ impl Model {
 
     /// Starts again after a crash in the middle of a switch.
     fn reopen(&mut self) {
-        let versions = KeptStates::beside(&self.replica.plan.home);
-        let torn = versions.path().join(format!("{KEPT_PREFIX}{}", self.newest.0 + 1));
+        let states = KeptStates::beside(&self.replica.plan.home);
+        let torn = states.path().join(format!("{KEPT_PREFIX}{}", self.newest.0 + 1));
         fs::create_dir_all(torn.join("work")).unwrap();
-        assert_eq!(kept(&versions), self.newest, "a folder without a note does not count");
-        versions.open().unwrap();
+        assert_eq!(kept(&states), self.newest, "a folder without a note does not count");
+        states.open().unwrap();
         assert!(!torn.exists());
     }
 
     fn step(&mut self, [action, choice, ..]: [u8; 32], text: String) {
-        let versions = self.replica.versions.clone();
+        let states = self.replica.states.clone();
         let chosen = self.offered.iter().cycle().nth(choice.into()).copied();
         match (action % 16, chosen) {
             (0..=2, _) => self.switch(Some(text)),
@@ -91,9 +93,9 @@ impl Model {
             (4, _) => self.fetch(self.newest.0 - 1 + u64::from(choice % 3), text),
             (5, _) => self.reopen(),
             (6, _) => drop(self.read.pop()),
-            (7..=8, Some(state)) => self.read.push((state, versions.open_bytes(&state).unwrap())),
+            (7..=8, Some(state)) => self.read.push((state, states.open_bytes(&state).unwrap())),
             (9..=12, Some(state)) => {
-                versions.remove_state(&state).unwrap();
+                states.remove_state(&state).unwrap();
                 self.offered.remove(&state);
             }
             _ => self.pack(),
@@ -101,10 +103,10 @@ impl Model {
     }
 
     fn compare(&self) {
-        let versions = &self.replica.versions;
-        versions.check_invariants();
-        assert_eq!(kept(versions), self.newest);
-        assert_eq!(BTreeSet::from_iter(versions.states()), self.offered);
+        let states = &self.replica.states;
+        states.check_invariants();
+        assert_eq!(kept(states), self.newest);
+        assert_eq!(BTreeSet::from_iter(states.offered()), self.offered);
         for (state, bytes) in &self.read {
             assert_eq!(hash_packed(bytes).ok(), Some(state.digest), "a backup can finish");
         }
@@ -121,10 +123,10 @@ fn no_order_of_switches_fetches_removals_and_backups_loses_a_state_that_is_neede
             model.compare();
         }
         model.read.clear();
-        let versions = &model.replica.versions;
-        model.offered.iter().try_for_each(|state| versions.remove_state(state)).unwrap();
-        versions.open().unwrap();
-        assert_eq!(versions.all_kept().count(), 1, "nothing else stays forever");
-        assert_eq!(kept(versions), model.newest);
+        let states = &model.replica.states;
+        model.offered.iter().try_for_each(|state| states.remove_state(state)).unwrap();
+        states.open().unwrap();
+        assert_eq!(states.all_kept().count(), 1, "nothing else stays forever");
+        assert_eq!(kept(states), model.newest);
     }
 }

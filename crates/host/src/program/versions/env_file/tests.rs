@@ -91,7 +91,7 @@ proptest! {
 #[test]
 fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
     let ([own, backup], file) = ([(); 2].map(|()| Fixture::new(&[])), parse("A=1").unwrap());
-    let (store, hash) = (&own.versions, file.hash());
+    let (store, hash) = (own.states.versions(), file.hash());
     let deploy = |env_file: Option<String>, decided: &[Digest]| {
         let asked = Preamble { env_file, ..Preamble::NEWEST };
         store.add_deployed(&asked.join("run"), None, decided).map(|(version, _)| version)
@@ -106,14 +106,18 @@ fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
     let older = Preamble { edition: 2, ..store.rules_of(&version).unwrap() };
     assert!(older.check().unwrap_err().contains("edition 3"));
 
-    store.copy_versions_to(&backup.versions).unwrap();
-    let copy = backup.versions.env_file_path(&hash);
+    store.copy_versions_to(backup.states.versions()).unwrap();
+    let copy = backup.states.versions().env_file_path(&hash);
     assert_eq!(copy.metadata().unwrap().mode() & 0o777, 0o600);
     fs::write(&copy, "A=2").unwrap();
-    assert!(backup.versions.read_env_file(&hash).is_err());
+    assert!(backup.states.versions().read_env_file(&hash).is_err());
     fs::remove_file(copy).unwrap();
     assert_eq!(
-        backup.versions.plan_of(&version, quorate_replica::instance::FIRST_INDEX, &backup.plan),
+        backup.states.versions().plan_of(
+            &version,
+            quorate_replica::instance::FIRST_INDEX,
+            &backup.plan
+        ),
         None
     );
 }

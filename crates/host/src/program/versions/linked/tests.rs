@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{Preamble, states::KeptStates};
+use crate::program::{Preamble, versions::ProgramVersions};
 
 /// Writes a release whose package says `word`, and whose machine is `machine`.
 fn release(word: &str, machine: &str) -> tempfile::TempDir {
@@ -28,8 +28,8 @@ fn release(word: &str, machine: &str) -> tempfile::TempDir {
     top
 }
 
-fn store(top: &Path, name: &str) -> KeptStates {
-    KeptStates::beside(&top.join(name).join("program"))
+fn store(top: &Path, name: &str) -> ProgramVersions {
+    ProgramVersions::beside(&top.join(name).join("program"))
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn a_version_outlives_its_release_folder_and_the_store_that_it_was_copied_from()
     copy_portably(&source.path().join("app"), &portable).unwrap();
     drop(source);
     assert_eq!(store(top.path(), "third").add(&line, Some(&portable)).unwrap().0, version);
-    first.copy_to(&second).unwrap();
+    first.copy_versions_to(&second).unwrap();
     fs::remove_dir_all(first.path()).unwrap();
 
     let files = second.folder(&version).join("files");

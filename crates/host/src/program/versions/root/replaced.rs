@@ -3,6 +3,7 @@
 //! A read instance may use a replaced root a little longer. So one switch marks it, and the next
 //! one deletes it. A root that is unpacked for a pending deployment has no mark.
 
+use super::stored::StoredRoots;
 use crate::{
     program::{files, versions::ProgramVersions},
     text::parse_digest,
@@ -18,8 +19,18 @@ static DELETING: Mutex<()> = Mutex::new(());
 const MARK_EXTENSION: &str = "replaced";
 
 impl ProgramVersions {
+    /// Follows a switch from one version to another, or to the same.
+    pub(crate) fn drop_replaced_roots(&self, versions: [&Digest; 2]) {
+        let [old, new] = versions.map(|version| self.rules_of(version)?.root_hash());
+        if let Err(error) = self.roots().drop_and_mark(old, new) {
+            info!(%error, "the files of a replaced root stay");
+        }
+    }
+}
+
+impl StoredRoots<'_> {
     fn replaced_mark(&self, root: &Digest) -> PathBuf {
-        self.root_folder(root).with_extension(MARK_EXTENSION)
+        self.folder(root).with_extension(MARK_EXTENSION)
     }
 
     /// Keeps a root's files, because a version needs them again.
@@ -29,26 +40,19 @@ impl ProgramVersions {
         let _ = fs::remove_file(self.replaced_mark(root));
     }
 
-    /// Follows a switch from one version to another, or to the same.
-    pub(crate) fn drop_replaced_roots(&self, versions: [&Digest; 2]) {
-        let [old, new] = versions.map(|version| self.rules_of(version)?.root_hash());
-        let drop_and_mark = || {
-            let _alone = locked(&DELETING);
-            for root in self.marked_roots().filter(|root| ![old, new].contains(&Some(*root))) {
-                self.drop_files(&root)?;
-            }
-            match old {
-                Some(root) if old != new => fs::write(self.replaced_mark(&root), ""),
-                _ => Ok(()),
-            }
-        };
-        if let Err(error) = drop_and_mark() {
-            info!(%error, "the files of a replaced root stay");
+    fn drop_and_mark(&self, old: Option<Digest>, new: Option<Digest>) -> io::Result<()> {
+        let _alone = locked(&DELETING);
+        for root in self.marked_roots().filter(|root| ![old, new].contains(&Some(*root))) {
+            self.drop_files(&root)?;
+        }
+        match old {
+            Some(root) if old != new => fs::write(self.replaced_mark(&root), ""),
+            _ => Ok(()),
         }
     }
 
     fn marked_roots(&self) -> impl Iterator<Item = Digest> {
-        let entries = fs::read_dir(self.roots_folder()).into_iter().flatten().flatten();
+        let entries = fs::read_dir(self.path()).into_iter().flatten().flatten();
         entries.filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             parse_digest(name.strip_suffix(MARK_EXTENSION)?.strip_suffix('.')?)
@@ -56,7 +60,7 @@ impl ProgramVersions {
     }
 
     fn drop_files(&self, root: &Digest) -> io::Result<()> {
-        let (folder, unfinished) = (self.root_folder(root), self.unfinished_folder()?);
+        let (folder, unfinished) = (self.folder(root), self.store.unfinished_folder()?);
         if folder.exists() {
             // Any folder with the root's name counts as complete.
             rename(&folder, &unfinished)?;

@@ -136,7 +136,7 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
         ([(); 2].map(|()| Fixture::new(&[])), tempfile::NamedTempFile::new().unwrap());
     fs::write(file.path(), pack(&[SHELL])).unwrap();
     let (RootArchive { path, id }, store) =
-        (RootArchive::read(file.path()).unwrap(), &own.versions);
+        (RootArchive::read(file.path()).unwrap(), own.states.versions());
     let hash = id.hash();
     let deploy = |root: Option<String>, mechanisms: &[Mechanism], decided: &[Digest]| {
         let asked = Preamble { root, ..Preamble::NEWEST }
@@ -146,30 +146,34 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     let named = || Some(hash.to_string());
     assert!(deploy(named(), &Mechanism::DEFAULT, &[]).unwrap_err().to_string().contains("--root"));
     assert_eq!(
-        store.add_root(RootId::Flat(Digest::ZERO), &path).unwrap_err().code(),
+        store.roots().add(RootId::Flat(Digest::ZERO), &path).unwrap_err().code(),
         "program-root"
     );
-    store.add_root(id, &path).unwrap();
+    store.roots().add(id, &path).unwrap();
     assert!(
         deploy(named(), &[Mechanism::Trace], &[]).unwrap_err().to_string().contains("namespaces")
     );
-    fs::create_dir_all(store.0.join("unfinished-root/new/bin")).unwrap();
+    fs::create_dir_all(store.path().join("unfinished-root/new/bin")).unwrap();
     let version = deploy(named(), &Mechanism::DEFAULT, &[]).unwrap();
-    assert!(store.root_folder(&hash).join("bin/sh").exists());
+    assert!(store.roots().folder(&hash).join("bin/sh").exists());
     assert_eq!(deploy(None, &[], &[version]), Ok(version));
     let without = deploy(Some(Preamble::NONE.to_owned()), &[], &[version]).unwrap();
     assert_eq!(store.rules_of(&without).unwrap().root, None);
 
-    store.copy_versions_to(&backup.versions).unwrap();
-    assert!(!backup.versions.root_folder(&hash).exists());
-    fs::remove_file(backup.versions.root_archive(id).path).unwrap();
-    assert_eq!(backup.versions.missing_inputs(&version), [("--root", hash)]);
+    store.copy_versions_to(backup.states.versions()).unwrap();
+    assert!(!backup.states.versions().roots().folder(&hash).exists());
+    fs::remove_file(backup.states.versions().roots().archive(id).path).unwrap();
+    assert_eq!(backup.states.versions().missing_inputs(&version), [("--root", hash)]);
     assert_eq!(
-        backup.versions.plan_of(&version, quorate_replica::instance::FIRST_INDEX, &backup.plan),
+        backup.states.versions().plan_of(
+            &version,
+            quorate_replica::instance::FIRST_INDEX,
+            &backup.plan
+        ),
         None
     );
-    fs::write(store.root_archive(id).path, pack(&[SHELL, SHELL])).unwrap();
-    assert!(store.copy_versions_to(&backup.versions).is_err());
+    fs::write(store.roots().archive(id).path, pack(&[SHELL, SHELL])).unwrap();
+    assert!(store.copy_versions_to(backup.states.versions()).is_err());
 }
 
 #[test]
@@ -183,21 +187,26 @@ fn a_root_for_another_processor_is_not_deployed_but_opens_once_it_is_decided() {
     let command = Preamble { root: Some(id.hash().to_string()), ..Preamble::NEWEST }
         .with(Mechanism::DEFAULT.into(), Vec::new())
         .join("run");
-    [&own, &late].iter().for_each(|member| member.versions.add_root(id, &path).unwrap());
-    let refusal = own.versions.add_deployed(&command, None, &[]).unwrap_err();
+    [&own, &late]
+        .iter()
+        .for_each(|member| member.states.versions().roots().add(id, &path).unwrap());
+    let refusal = own.states.versions().add_deployed(&command, None, &[]).unwrap_err();
     assert!(refusal.to_string().contains("another processor"), "{refusal}");
-    let (decided, _) = own.versions.add(&command, None).unwrap();
-    assert_eq!(late.versions.add_deployed(&command, None, &[decided]), Ok((decided, true)));
+    let (decided, _) = own.states.versions().add(&command, None).unwrap();
+    assert_eq!(
+        late.states.versions().add_deployed(&command, None, &[decided]),
+        Ok((decided, true))
+    );
 }
 
 #[test]
 fn the_files_of_a_replaced_root_go_at_the_next_switch_unless_it_is_deployed_again() {
     let (fixture, file) = (Fixture::new(&[]), tempfile::NamedTempFile::new().unwrap());
-    let store = &fixture.versions;
+    let store = fixture.states.versions();
     let deploy = |text| {
         fs::write(file.path(), pack(&[(Regular, "bin/sh", text)])).unwrap();
         let RootArchive { path, id } = RootArchive::read(file.path()).unwrap();
-        store.add_root(id, &path).unwrap();
+        store.roots().add(id, &path).unwrap();
         let rules = Preamble { root: Some(id.hash().to_string()), ..Preamble::NEWEST }
             .with(Mechanism::DEFAULT.into(), Vec::new());
         (store.add_deployed(&rules.join("run"), None, &[]).unwrap().0, id)
@@ -205,7 +214,7 @@ fn the_files_of_a_replaced_root_go_at_the_next_switch_unless_it_is_deployed_agai
     let [(one, first), (two, second), (_, pending)] = ["1", "2", "3"].map(deploy);
     let after_switch = |versions| {
         store.drop_replaced_roots(versions);
-        [first, second, pending].map(|root| store.root_folder(&root.hash()).exists())
+        [first, second, pending].map(|root| store.roots().folder(&root.hash()).exists())
     };
     assert_eq!(after_switch([&one, &two]), [true; 3]);
     deploy("1");

@@ -14,7 +14,7 @@ impl Instance {
     }
 
     fn stored(&self, name: &str) -> PathBuf {
-        self.fixture.versions.path().join(name)
+        self.fixture.states.path().join(name)
     }
 
     fn text(&self, name: &str) -> String {
@@ -33,11 +33,11 @@ fn started() -> Instance {
 #[test]
 fn a_folder_stays_while_its_state_is_announced_or_a_backup_reads_it() {
     let instance = started().keep(2);
-    let (state, store) = (instance.packed(), instance.fixture.versions.clone());
+    let (state, store) = (instance.packed(), instance.fixture.states.clone());
     let instance = instance.keep(3).keep(4);
     assert_eq!(["kept-2", "kept-3"].map(|name| instance.stored(name).exists()), [true, false]);
     let other = fixture(Preamble::NEWEST);
-    other.versions.install(&instance.read_state(&state).unwrap()).unwrap();
+    other.states.install(&instance.read_state(&state).unwrap()).unwrap();
     assert_eq!(Instance::start(other, 2).text("work/c"), "2");
 
     let mut open = store.open_states();
@@ -47,7 +47,7 @@ fn a_folder_stays_while_its_state_is_announced_or_a_backup_reads_it() {
     let instance = instance.keep(5).keep(6);
     let backup = KeptStates::beside(&instance.path("backup/program"));
     open.into_iter().for_each(|state| backup.put_state(&state).unwrap());
-    assert_eq!(backup.states().len(), 2);
+    assert_eq!(backup.offered().len(), 2);
     let instance = instance.keep(7);
     assert!(!instance.stored("kept-2").exists() && !instance.stored("kept-4").exists());
 }
@@ -57,7 +57,7 @@ fn a_restore_takes_the_spare_and_the_served_files_replace_it_only_after_a_match(
     let instance = started().keep(2);
     let (state, served) = (instance.packed(), ServedFiles::of(&instance.path("")));
     let instance = instance.keep(3);
-    instance.fixture.versions.remove_state(&state).unwrap();
+    instance.fixture.states.remove_state(&state).unwrap();
     let spare = fs::File::open(instance.stored("spare/work/c")).unwrap();
     fs::write(instance.path("work/c"), "served").unwrap();
     served.set_aside().unwrap();
@@ -73,7 +73,7 @@ fn a_layout_does_not_outlive_its_folder() {
     let instance = started().keep(2);
     let first = instance.packed();
     fs::remove_dir_all(instance.stored("kept-2")).unwrap();
-    assert_eq!(instance.fixture.versions.states(), []);
+    assert_eq!(instance.fixture.states.offered(), []);
     let instance = Instance::start(instance.fixture, 1).switch(2, None);
     assert_ne!(instance.packed(), first);
 }
@@ -121,7 +121,7 @@ fn a_kill_at_each_step_of_a_checkpoint_leaves_a_whole_state() {
             fs::create_dir_all(data.join(to).parent().unwrap()).unwrap();
             fs::rename(data.join(from), data.join(to)).unwrap();
         }
-        instance.fixture.versions.remove_unfinished();
+        instance.fixture.states.remove_unfinished();
         ServedFiles::of(&instance.path("")).set_aside().unwrap();
         let instance = Instance::start(instance.fixture, 4);
         assert_eq!(instance.text("work/c"), if done < 6 { "3" } else { "4" });
@@ -173,7 +173,7 @@ fn no_write_hides_behind_a_stamp() {
 fn silent_damage_is_found_and_its_state_is_discarded_if_a_vouched_one_exists() {
     for is_vouched in [true, false] {
         let instance = with_old_file();
-        let (good, store) = (instance.packed(), instance.fixture.versions.clone());
+        let (good, store) = (instance.packed(), instance.fixture.states.clone());
         if is_vouched {
             store.note_vouched(&good).unwrap();
         }
@@ -204,7 +204,7 @@ fn the_hash_of_each_edition_covers_every_byte_before_the_times() {
         let instance = Instance::start(fixture(Preamble { edition, ..Preamble::NEWEST }), 1);
         symlink("c", instance.path("work/link")).unwrap();
         let instance = instance.keep(2);
-        let (state, store) = (instance.packed(), &instance.fixture.versions);
+        let (state, store) = (instance.packed(), &instance.fixture.states);
         let bytes = store.read_part(&state, 0, u64::MAX).unwrap();
         let hashed = bytes.len() - fs::read(instance.stored("kept-2/times")).unwrap().len();
         assert!(bytes.starts_with(magic));
@@ -216,7 +216,7 @@ fn the_hash_of_each_edition_covers_every_byte_before_the_times() {
             assert_eq!(store.adopt_fetched(&state), Ok(false), "byte {position}");
         }
         let fetched = instance.fetched(false);
-        fetched.fixture.versions.remove_state(&state).unwrap();
+        fetched.fixture.states.remove_state(&state).unwrap();
         assert_eq!(fetched.packed(), state, "a fetched folder keeps its format");
     }
 }

@@ -115,9 +115,9 @@ impl Built {
 
     /// Stores and unpacks an image, and returns its folder.
     pub(crate) fn unpack(&self, Image { archive, .. }: &Image) -> PathBuf {
-        self.store().add_root(archive.id, &archive.path).unwrap();
-        self.store().unpack_root(archive.id).unwrap();
-        self.store().root_folder(&archive.id.hash())
+        self.store().roots().add(archive.id, &archive.path).unwrap();
+        self.store().roots().unpack(archive.id).unwrap();
+        self.store().roots().folder(&archive.id.hash())
     }
 }
 
@@ -148,7 +148,7 @@ fn every_form_of_an_image_has_one_id_and_one_stored_form() {
         let image = built.read(&bytes, &pin).unwrap();
         assert_eq!(image.archive.id, RootId::Image(id));
         assert_eq!(Vec::from_iter(contents(&built.unpack(&image)).into_values()), ["1", "2"]);
-        stored.push(fs::read(built.store().root_archive(image.archive.id).path).unwrap());
+        stored.push(fs::read(built.store().roots().archive(image.archive.id).path).unwrap());
         fs::remove_dir_all(built.store().path()).unwrap();
     }
     let (layout, copy) = (built.folder.path().join("layout"), built.folder.path().join("copy"));
@@ -261,11 +261,11 @@ fn a_stored_image_that_has_changed_is_not_unpacked() {
     let built = Built::new(Value::Null, &[&[(Regular, "a", "price 100")]]);
     let (image, store) = (built.image(), built.store());
     let (root, id) = (built.unpack(&image), image.archive.id);
-    let path = store.root_archive(id).path;
+    let path = store.roots().archive(id).path;
     let mut bytes = fs::read(&path).unwrap();
     bytes[2 * 512] ^= 1;
     fs::write(&path, bytes).and_then(|()| fs::remove_dir_all(&root)).unwrap();
-    assert!(store.unpack_root(id).unwrap_err().to_string().contains("layer 1 was changed"));
+    assert!(store.roots().unpack(id).unwrap_err().to_string().contains("layer 1 was changed"));
     assert!(!root.exists() && id.check(&path).is_err());
 }
 

@@ -1,0 +1,142 @@
+//! The folder `DATA/versions/`, which versions, their roots and kept states share.
+//!
+//! ```text
+//! unfinished-NAME   something that is being written or removed; the next start removes it
+//! damaged-NAME      a version, a root or a state that no longer has its hash
+//! ```
+//!
+//! Damaged files may be the last copy of something, so only operators delete them.
+
+use super::{
+    FilesError,
+    files::{self, remove, sync_all},
+};
+use quorate_gateway::ProgramWarning;
+use quorate_system::{
+    files::{make_folder, rename},
+    locked,
+};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+use tracing::{info, warn};
+
+/// The prefix of files and folders that are still being written.
+pub(super) const UNFINISHED_PREFIX: &str = "unfinished-";
+
+const DAMAGED_PREFIX: &str = "damaged-";
+
+#[derive(Clone, Debug)]
+pub(super) struct StoreFolder(PathBuf);
+
+impl StoreFolder {
+    /// Returns the store next to a program's private folder.
+    pub(super) fn beside(home: &Path) -> Self {
+        Self(home.with_file_name("versions"))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = String> + use<> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok())
+    }
+
+    /// Returns an unused path, which the next start of the replica removes.
+    pub(super) fn unfinished_folder(&self) -> io::Result<PathBuf> {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let folder = self.0.join(format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed)));
+        files::remove_written(&folder).and(Ok(folder))
+    }
+
+    /// Removes the partial versions and states that a crash left.
+    pub(super) fn remove_unfinished(&self) {
+        for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
+            let path = self.0.join(name);
+            if let Err(error) = fs::remove_file(&path).or_else(|_| files::remove_written(&path)) {
+                warn!(?path, %error, code = "program-files", "a leftover was not deleted");
+            }
+        }
+    }
+
+    /// Creates a file or a folder under another name first, so that a crash leaves all or nothing.
+    pub(super) fn create_once(
+        &self,
+        path: &Path,
+        create: impl FnOnce(&Path) -> Result<(), FilesError>,
+    ) -> Result<(), FilesError> {
+        static CREATING: Mutex<()> = Mutex::new(());
+        // A restart must not wait for another root.
+        let _alone = (!path.exists()).then(|| locked(&CREATING));
+        if path.exists() {
+            return Ok(());
+        }
+        let scratch = self.0.join(format!("{UNFINISHED_PREFIX}root"));
+        let (new, to_error) = (scratch.join("new"), FilesError::at(path));
+        remove(&scratch)?;
+        make_folder(&scratch).and(make_folder(&path.with_file_name(""))).map_err(&to_error)?;
+        let began = Instant::now();
+        let commit = |()| sync_all(&scratch).and_then(|()| rename(&new, path)).map_err(&to_error);
+        create(&new).and_then(commit).and(remove(&scratch))?;
+        info!(path = %path.display(), ms = began.elapsed().as_millis(), "stored for the program");
+        Ok(())
+    }
+
+    /// Moves a file or a folder of the store to a name that nothing uses.
+    pub(super) fn set_aside(&self, path: &Path, code: &str) -> Result<(), FilesError> {
+        let name = format!("{DAMAGED_PREFIX}{}", path.file_name().unwrap_or_default().display());
+        let (mut aside, mut number) = (self.0.join(&name), 1);
+        while aside.exists() {
+            number += 1;
+            aside = self.0.join(format!("{name}-{number}"));
+        }
+        rename(path, &aside).map_err(FilesError::at(path))?;
+        warn!(code, moved_to = %aside.display(), "stored files do not match their hash");
+        Ok(())
+    }
+
+    /// Returns the former names of what lies aside.
+    pub(super) fn damaged_names(&self) -> impl Iterator<Item = String> + use<> {
+        self.names().filter_map(|name| Some(name.strip_prefix(DAMAGED_PREFIX)?.to_owned()))
+    }
+}
+
+/// Returns the warning for one kind of files that lie aside.
+pub(super) fn damage_warning(code: &str, kind: &str) -> ProgramWarning {
+    let reason = format!(
+        "a stored {kind} was damaged; check the disk, and delete versions/{DAMAGED_PREFIX}* in the \
+         data folder once the instance is in step"
+    );
+    ProgramWarning { code: code.to_owned(), reason }
+}
+
+/// Returns whether a comparison with a hash shows damage. A lack of memory or of descriptors does
+/// not.
+pub(super) fn shows_damage(matches: io::Result<bool>) -> bool {
+    match matches {
+        Ok(matches) => !matches,
+        Err(error) => error.raw_os_error().is_none_or(|number| {
+            [libc::ENOENT, libc::ENOTDIR, libc::EISDIR, libc::EIO, libc::EBADMSG, libc::EUCLEAN]
+                .contains(&number)
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_that_lacks_descriptors_has_no_damage() {
+        assert!(!shows_damage(Err(io::Error::from_raw_os_error(libc::EMFILE))));
+        assert!(shows_damage(Err(io::Error::from_raw_os_error(libc::EIO))));
+    }
+}
