@@ -209,10 +209,7 @@ fn replicas_take_turns_with_growing_pauses() {
 
 #[test]
 fn an_observation_ends_a_turn_and_the_next_one_has_its_full_length() {
-    // The last observation comes out of turn, and so ends nobody else's.
-    for (turn, second, expected) in
-        [(0, 25, [0, 25, 70, 115]), (1, 50, [0, 45, 50, 95]), (1, 5, [0, 45, 45, 90])]
-    {
+    for (turn, second, expected) in [(0, 25, [0, 25, 70, 115]), (1, 50, [0, 45, 50, 95])] {
         let observed = [poll(Some(observe(in_turn(turn), b"a")), 200, &one_call())];
         let turns = turns_if(140, |now, sender| {
             if now == second {
@@ -222,6 +219,15 @@ fn an_observation_ends_a_turn_and_the_next_one_has_its_full_length() {
         });
         assert_eq!(turns.map(|seconds| seconds[0]), expected);
     }
+}
+
+#[test]
+fn an_observation_out_of_turn_cuts_no_other_turn_short() {
+    let mut sender = sender_after(in_turn(2), 200, &one_call());
+    assert!(sender.step(Time(0), UnixMillis(0), &everyone()).is_empty());
+    let observed = poll(Some(observe(in_turn(1), b"a")), 200, &one_call());
+    sender.on_entries(Time(0), Index(1), &[observed]);
+    assert_eq!(submissions(sender, 100), [450]);
 }
 
 #[test]
