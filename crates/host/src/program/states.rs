@@ -47,6 +47,7 @@
 //! | `ProgramPlan::create_folder` | the program's own folder | `switch` or `set_aside` before it |
 
 mod backup;
+mod bug;
 mod damage;
 mod dropped;
 pub(super) mod folder;

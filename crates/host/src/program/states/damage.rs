@@ -3,6 +3,7 @@
 
 use super::{
     COMMITTING, KEPT_PREFIX, KeptStates, PackedState, STATE_PREFIX,
+    bug::{StateBug, seeded},
     folder::INDEX_FILE,
     has_hash,
     packed::pack,
@@ -43,6 +44,9 @@ impl KeptStates {
             self.all_kept().find(is_unreadable).or_else(|| self.newest_if_damaged())
         {
             was_damaged = true;
+            if seeded(StateBug::HashForgottenFirst) {
+                self.forget_states_in(&folder).map_err(FilesError::at(&folder))?;
+            }
             // Its layouts stay until then, because a crash must not leave it without a hash.
             self.store.set_aside(&folder, STATE_DAMAGED)?;
             self.forget_states_in(&folder)

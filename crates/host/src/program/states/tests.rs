@@ -2,6 +2,7 @@ use super::*;
 use crate::program::{
     Preamble, ProgramPlan,
     files::{self, PYTHON_CACHE, copy_all, list_files},
+    store_folder::UNFINISHED_PREFIX,
 };
 use quorate_types::UnixMillis;
 use std::{
@@ -9,10 +10,38 @@ use std::{
     time::Duration,
 };
 
+mod killing;
 mod layer2;
 mod model;
 
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
+
+/// Returns the plan of a program whose files and data are in this folder.
+fn plan_in(folder: &Path) -> ProgramPlan {
+    ProgramPlan {
+        command: "run".to_owned(),
+        number: 0,
+        files: Some(folder.join("shop")),
+        root: None,
+        env_file: None,
+        inherits: None,
+        system: None,
+        saving: Default::default(),
+        home: folder.join("data/program"),
+        closed: Vec::new(),
+        secret_folders: Default::default(),
+        closed_ports: Vec::new(),
+        gate_port: None,
+        notices: Default::default(),
+        author: Default::default(),
+        exceptions: crate::program::SandboxExceptions::default(),
+        variables: Vec::new(),
+        agreed: None,
+        start_timeout: Duration::from_secs(1),
+        readiness: crate::program::Readiness::default(),
+        checkpoint_entries: None,
+    }
+}
 
 /// A replica's data folder, and a program whose files the test changes.
 pub(crate) struct Fixture {
@@ -24,31 +53,8 @@ pub(crate) struct Fixture {
 impl Fixture {
     pub(crate) fn new(files: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let source = folder.path().join("shop");
-        fs::create_dir(&source).unwrap();
-        let plan = ProgramPlan {
-            command: "run".to_owned(),
-            number: 0,
-            files: Some(source),
-            root: None,
-            env_file: None,
-            inherits: None,
-            system: None,
-            saving: Default::default(),
-            home: folder.path().join("data/program"),
-            closed: Vec::new(),
-            secret_folders: Default::default(),
-            closed_ports: Vec::new(),
-            gate_port: None,
-            notices: Default::default(),
-            author: Default::default(),
-            exceptions: crate::program::SandboxExceptions::default(),
-            variables: Vec::new(),
-            agreed: None,
-            start_timeout: Duration::from_secs(1),
-            readiness: crate::program::Readiness::default(),
-            checkpoint_entries: None,
-        };
+        let plan = plan_in(folder.path());
+        fs::create_dir(folder.path().join("shop")).unwrap();
         let states = KeptStates::beside(&plan.home);
         let fixture = Self { folder, plan, states };
         fixture.write(files);

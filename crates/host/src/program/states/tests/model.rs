@@ -1,132 +1,179 @@
-//! Mixes everything that a replica does to its states, and compares the files with a model.
+//! Mixes everything that a member does to its states, and compares the files with a model.
 
-use super::*;
+mod expected;
+mod store;
+
+use super::{killing::without_syncs, *};
+use expected::{Action, Expected};
 use quorate_proof::sha256;
 use std::collections::BTreeSet;
+use store::{Member, Role, Step, Store, data_in};
 
-const SEEDS: u8 = 4;
-const STEPS: u8 = 40;
+const MEMBERS: [Member; 5] = [
+    Member { role: Role::Replica, edition: 3 },
+    Member { role: Role::Sequencer, edition: 3 },
+    Member { role: Role::LayerReplica, edition: 3 },
+    Member { role: Role::Replica, edition: 2 },
+    Member { role: Role::Replica, edition: 0 },
+];
 
-impl KeptStates {
-    /// Checks what the files alone show of the invariants.
-    fn check_invariants(&self) {
-        for state in self.offered() {
-            let digest = self.open_bytes(&state).and_then(|bytes| hash_packed(&bytes));
-            assert_eq!(digest.unwrap(), state.digest, "an offered state has its hash");
+/// Draws what happens to a member. Most of the time its program runs, and is kept.
+fn draw_actions(seed: u8, count: u8) -> Vec<Action> {
+    use Action::*;
+    let draw = |number| {
+        let [kind, choice, ..] = sha256(&[seed, number]).0;
+        match kind % 16 {
+            0..=2 => vec![Start, Confirm, Write, Switch],
+            3 => vec![Start, Write, Switch, Pack],
+            4 => vec![Start, Switch],
+            5 => vec![Start, Confirm, Write],
+            6 => vec![FetchNewer],
+            7 => vec![FetchLate],
+            8 => vec![Repair(choice)],
+            9..=10 => vec![Remove(choice)],
+            11 => vec![EraseBefore(choice)],
+            12 => vec![Pack, Rot, Start],
+            13 => vec![Reopen],
+            _ => vec![Pack],
         }
-        for path in
-            self.store.names().map(|name| self.path().join(name)).filter(|path| is_layout(path))
-        {
-            let folder = Layout::open(&path, self.path()).unwrap().folder;
-            assert!(read_manifest(&folder).is_some(), "a folder stays while an offer names it");
-        }
-    }
+    };
+    (0..count).flat_map(draw).collect()
 }
 
-/// A replica's store, and what it must hold.
+/// A member's store, and what it must hold.
 struct Model {
-    edition: u8,
-    replica: Fixture,
-    /// The entry and the data of the newest state.
-    newest: (u64, String),
-    offered: BTreeSet<PackedState>,
+    member: Member,
+    folder: tempfile::TempDir,
+    store: Store,
+    expected: Expected,
     /// The states that backups are reading.
     read: Vec<(PackedState, StateBytes)>,
 }
 
 impl Model {
-    fn new(edition: u8) -> Self {
-        let replica = replica(edition);
-        checkpoint(&replica, 5, "first");
-        let offered = BTreeSet::from_iter(replica.states.offered());
-        Self { edition, replica, newest: (5, "first".to_owned()), offered, read: Vec::new() }
+    fn new(member: Member) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::create(member, folder.path());
+        store.states.open().unwrap();
+        Self { member, folder, store, expected: Expected::default(), read: Vec::new() }
     }
 
-    /// Takes a checkpoint. A program that executed nothing has written no `text`.
-    fn switch(&mut self, text: Option<String>) {
-        let (Fixture { states, plan, .. }, (start, _)) = (&self.replica, self.replica.start());
-        if let Some(text) = &text {
-            fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
+    /// Takes an action, if the member can. Returns its step.
+    fn take(&mut self, action: Action) -> Option<Step> {
+        let before = self.expected.clone();
+        let step = self.expected.plan(self.member, action)?;
+        if matches!(step, Step::Rot | Step::Replace(_)) {
+            self.read.clear();
         }
-        let next = Index(self.newest.0 + 2);
-        let state = NextState { next, time: TIME, version: start.version, layer: None };
-        states.switch(&plan.home, &start, text.is_some(), &state).unwrap();
-        self.newest = (next.0, text.unwrap_or(self.newest.1.clone()));
-    }
-
-    fn pack(&mut self) {
-        self.replica.states.pack_newest().unwrap();
-        if self.offered.iter().all(|state| state.next.0 < self.newest.0) {
-            let state = self.replica.states.offered().pop().unwrap();
-            assert_eq!(state.next.0, self.newest.0);
-            self.offered.insert(state);
+        self.store.apply(&step);
+        if matches!(step, Step::SetDamageAside) {
+            self.accept_going_back(&before.offers_of_other_data());
         }
+        self.compare();
+        Some(step)
     }
 
-    fn fetch(&mut self, next: u64, text: String) {
-        let (peer, states) = (replica(self.edition), &self.replica.states);
-        checkpoint(&peer, next, &text);
-        let state = fetch(&peer.states, states);
-        assert!(states.adopt_fetched(&state).unwrap());
-        self.offered.insert(state);
-        if next > self.newest.0 {
-            self.newest = (next, text);
-        }
+    fn newest(&self) -> u64 {
+        self.store.states.kept_entry().map_or(0, |entry| entry.0)
     }
 
-    /// Starts again after a crash in the middle of a switch.
-    fn reopen(&mut self) {
-        let states = KeptStates::beside(&self.replica.plan.home);
-        let torn = states.path().join(format!("{KEPT_PREFIX}{}", self.newest.0 + 1));
-        fs::create_dir_all(torn.join("work")).unwrap();
-        assert_eq!(kept(&states), self.newest, "a folder without a note does not count");
-        states.open().unwrap();
-        assert!(!torn.exists());
+    fn offered(&self) -> BTreeSet<u64> {
+        self.store.states.offered().iter().map(|state| state.next.0).collect()
     }
 
-    fn step(&mut self, [action, choice, ..]: [u8; 32], text: String) {
-        let states = self.replica.states.clone();
-        let chosen = self.offered.iter().cycle().nth(choice.into()).copied();
-        match (action % 16, chosen) {
-            (0..=2, _) => self.switch(Some(text)),
-            (3, _) => self.switch(None),
-            (4, _) => self.fetch(self.newest.0 - 1 + u64::from(choice % 3), text),
-            (5, _) => self.reopen(),
-            (6, _) => drop(self.read.pop()),
-            (7..=8, Some(state)) => self.read.push((state, states.open_bytes(&state).unwrap())),
-            (9..=12, Some(state)) => {
-                states.remove_state(&state).unwrap();
-                self.offered.remove(&state);
-            }
-            _ => self.pack(),
-        }
+    /// Accepts any older state as the newest one, if these offers have stayed.
+    fn accept_going_back(&mut self, intact: &BTreeSet<u64>) {
+        let offered = self.offered();
+        assert!(intact.is_subset(&offered), "intact states stay: {intact:?}, {offered:?}");
+        assert!(offered.is_subset(&self.expected.offered));
+        assert!(self.newest() <= self.expected.newest);
+        assert!(offered.iter().all(|entry| *entry <= self.newest()), "no offer is passed over");
+        self.expected.newest = self.newest();
+        self.expected.offered = offered;
     }
 
     fn compare(&self) {
-        let states = &self.replica.states;
-        states.check_invariants();
-        assert_eq!(kept(states), self.newest);
-        assert_eq!(BTreeSet::from_iter(states.offered()), self.offered);
+        let Self { store: Store { states, plan, .. }, expected, .. } = self;
+        assert_eq!(self.newest(), expected.newest, "the newest state is the one that was kept");
+        if expected.is_rotten {
+            return;
+        }
+        for folder in states.all_kept() {
+            let Some(manifest) = read_manifest(&folder) else { continue };
+            let data = expected.data_at(manifest.next.0);
+            assert_eq!(data_in(&folder).as_deref(), Some(data), "a state with a note is whole");
+        }
+        assert_eq!(self.offered(), expected.offered);
+        for state in states.offered() {
+            let digest = states.open_bytes(&state).and_then(|bytes| hash_packed(&bytes));
+            assert_eq!(digest.ok(), Some(state.digest), "an offered state has its hash");
+        }
         for (state, bytes) in &self.read {
             assert_eq!(hash_packed(bytes).ok(), Some(state.digest), "a backup can finish");
+        }
+        if let Some(served) = expected.served.as_ref().filter(|served| !served.is_empty()) {
+            let copies = [data_in(&plan.home), data_in(&plan.home.join("previous"))];
+            assert!(copies.contains(&Some(served.clone())), "files that served stay: {copies:?}");
+        }
+        if let Some(program) = &expected.program {
+            assert_eq!(data_in(&plan.home).as_ref(), Some(&program.data), "a program has its data");
+            assert_eq!(fs::read_to_string(files::work(&plan.home).join("app")).unwrap(), "code");
+        }
+        let damaged = states.store.names().filter(|name| name.starts_with("damaged-"));
+        assert!(damaged.count() <= expected.damages, "only the disk damages a state");
+    }
+
+    /// Lets a backup begin to read the oldest state, and ends the one before the last.
+    fn begin_backup(&mut self) {
+        let states = &self.store.states;
+        if let Some(state) = states.offered().first().filter(|_| !self.expected.is_rotten) {
+            self.read.insert(0, (*state, states.open_bytes(state).unwrap()));
+        }
+        self.read.truncate(2);
+    }
+
+    /// Keeps one more state and erases all before it. Then no other data may be left.
+    fn check_that_all_else_can_be_erased(mut self) {
+        use Action::*;
+        self.read.clear();
+        for action in [Reopen, Start, Confirm, Write, Switch, Pack, Start, Confirm] {
+            self.take(action);
+        }
+        let Store { states, plan, .. } = &self.store;
+        states.erase_before(Index(self.expected.newest)).unwrap();
+        assert_eq!(states.all_kept().count(), 1, "nothing else stays forever");
+        let last = self.expected.data_at(self.expected.newest);
+        let data_folder = plan.home.parent().unwrap();
+        for path in list_files(data_folder).unwrap() {
+            let name = path.to_string_lossy();
+            assert!(!name.contains("unfinished"), "{name} stays forever");
+            let text = String::from_utf8_lossy(&fs::read(data_folder.join(&path)).unwrap())
+                .replace(last, "");
+            let is_for_operators = name.contains("/damaged-") || name.contains("/previous-");
+            assert!(is_for_operators || !text.contains("row "), "{name} keeps an erased row");
         }
     }
 }
 
-#[test]
-fn no_order_of_switches_fetches_removals_and_backups_loses_a_state_that_is_needed() {
-    for seed in 0..SEEDS {
-        let mut model = Model::new(3 - seed % 2);
-        for step in 0..STEPS {
-            println!("seed {seed}, step {step}");
-            model.step(sha256(&[seed, step]).0, format!("data {step}"));
-            model.compare();
+fn walk(seed: u8) {
+    let mut model = Model::new(MEMBERS[usize::from(seed) % MEMBERS.len()]);
+    for (number, action) in draw_actions(seed, 40).into_iter().enumerate() {
+        println!("seed {seed}, action {number}: {action:?}");
+        model.take(action);
+        if number % 16 == 0 {
+            model.begin_backup();
         }
-        model.read.clear();
-        let states = &model.replica.states;
-        model.offered.iter().try_for_each(|state| states.remove_state(state)).unwrap();
-        states.open().unwrap();
-        assert_eq!(states.all_kept().count(), 1, "nothing else stays forever");
-        assert_eq!(kept(states), model.newest);
     }
+    model.check_that_all_else_can_be_erased();
+}
+
+#[test]
+fn no_order_of_steps_and_backups_loses_a_state_that_is_needed() {
+    without_syncs(|| (0..10).for_each(walk)).unwrap();
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_order_of_steps_and_backups_loses_a_state_in_many_seeds_slow() {
+    without_syncs(|| (10..=u8::MAX).for_each(walk)).unwrap();
 }
