@@ -28,6 +28,8 @@
 //! 3. Every offered state can be read, and has the hash in its name.
 //! 4. Files that served stay until a replay has matched.
 //!
+//! They also hold after a kill between any two changes of files (`tests/model/stops.rs`).
+//!
 //! # Every function that deletes a state
 //! | function | deletes | kept safe by |
 //! |---|---|---|
@@ -36,7 +38,7 @@
 //! | `discard_fetched` | the parts of a fetch that has ended | callers, which run no fetch |
 //! | `forget_states_in`, `forget_lost_states` | the offers of a folder that goes | 3 |
 //! | `retire` | a folder that nothing needs, or its older layers | 2 |
-//! | `remove_kept`, `remove_older_states` | a folder without a `note` | 1 |
+//! | `remove_kept`, `remove_older_states` | a folder without a `note` | 1, 4 |
 //! | `switch` | the `note` of unchanged files, for a later one | 1 |
 //! | `commit_folder`, `commit_file` | what a fetched state of the same entry replaces | 1, 3 |
 //! | `repack` | the newest folder of a doctor's trial | its packed copy |
@@ -73,8 +75,8 @@ pub(crate) use switch::NextState;
 
 use super::{
     FilesError,
-    files::{Holes, remove, sync_all},
-    store_folder::{StoreFolder, UNFINISHED_PREFIX},
+    files::{Holes, remove, remove_written, sync_all},
+    store_folder::StoreFolder,
     versions::ProgramVersions,
 };
 use crate::text::parse_digest;
@@ -88,6 +90,7 @@ use quorate_system::{
 };
 use quorate_types::{Digest, Index, Wire as _};
 use retire::lock_folder;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -146,6 +149,11 @@ impl KeptStates {
         self.store.path()
     }
 
+    /// Returns the private folder of the program whose states these are.
+    fn home(&self) -> PathBuf {
+        self.path().with_file_name("program")
+    }
+
     /// Removes the partial versions and states that a crash left. The replica calls this when it
     /// starts, before it fetches anything.
     pub(crate) fn remove_unfinished(&self) {
@@ -161,6 +169,7 @@ impl KeptStates {
     pub(crate) fn open(&self) -> Result<(), FilesError> {
         make_folder(self.path()).map_err(FilesError::at(self.path()))?;
         self.remove_unfinished();
+        self.undo_unfinished_switch(&self.home())?;
         self.remove_older_states()
     }
 
@@ -455,15 +464,17 @@ impl KeptStates {
             same.map_or(self.path().join(format!("{KEPT_PREFIX}{}", manifest.next)), |it| it.1);
         write_manifest(folder, manifest)?;
         sync_all(folder).map_err(FilesError::at(&to))?;
-        // A crash must not leave a part of the state that is replaced.
-        let replaced = self.path().join(format!("{UNFINISHED_PREFIX}replaced"));
-        remove(&replaced)?;
-        self.forget_states_in(&to).map_err(FilesError::at(&to))?;
-        if to.exists() {
-            rename(&to, &replaced).map_err(FilesError::at(&to))?;
+        if read_manifest(&to).is_none() {
+            self.remove_kept(&to)?;
+            return rename(folder, &to).map_err(FilesError::at(&to));
         }
-        rename(folder, &to).map_err(FilesError::at(&to))?;
-        remove(&replaced)
+        self.forget_states_in(&to).map_err(FilesError::at(&to))?;
+        // After two renames, a kill between them would leave neither state.
+        renameat_with(CWD, folder, CWD, &to, RenameFlags::EXCHANGE)
+            .map_err(io::Error::from)
+            .and_then(|()| sync_parent(&to))
+            .and_then(|()| remove_written(folder))
+            .map_err(FilesError::at(&to))
     }
 }
 

@@ -30,6 +30,9 @@ use tracing::{info, warn};
 /// The prefix of files and folders that are still being written.
 pub(super) const UNFINISHED_PREFIX: &str = "unfinished-";
 
+/// What [`quorate_system::files::write`] appends to a file's name until the file is whole.
+const UNFINISHED_SUFFIX: &str = ".unfinished";
+
 const DAMAGED_PREFIX: &str = "damaged-";
 
 #[derive(Clone, Debug)]
@@ -59,7 +62,10 @@ impl StoreFolder {
 
     /// Removes the partial versions and states that a crash left.
     pub(super) fn remove_unfinished(&self) {
-        for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
+        let is_unfinished = |name: &String| {
+            name.starts_with(UNFINISHED_PREFIX) || name.ends_with(UNFINISHED_SUFFIX)
+        };
+        for name in self.names().filter(is_unfinished) {
             let path = self.0.join(name);
             if let Err(error) = fs::remove_file(&path).or_else(|_| files::remove_written(&path)) {
                 warn!(?path, %error, code = "program-files", "a leftover was not deleted");

@@ -17,7 +17,7 @@ use tracing::warn;
 
 impl KeptStates {
     fn served(&self) -> ServedFiles {
-        ServedFiles::of(&self.path().with_file_name("program"))
+        ServedFiles::of(&self.home())
     }
 
     /// Returns the lowest `next` of a state that a quorum may replace, if it may replace any.

@@ -11,6 +11,7 @@
 //!
 //! No instance ever starts from these files. No quorum vouches for them, and they may be torn.
 
+use super::bug::{StateBug, seeded};
 use crate::program::{
     FilesError,
     files::{self, ROOTS, sync_all},
@@ -44,6 +45,7 @@ impl ServedFiles {
     pub(crate) fn set_aside(&self) -> Result<(), FilesError> {
         make_folder(&self.home).map_err(FilesError::at(&self.home))?;
         files::wait_for_previous(&self.home)?;
+        KeptStates::beside(&self.home).undo_unfinished_switch(&self.home)?;
         // A file system that failed may have lost data that was never synced, and kept its stamps.
         let _ = fs::remove_file(files::stamps(&self.home));
         self.move_and_mark().map_err(FilesError::at(&self.home))
@@ -53,6 +55,9 @@ impl ServedFiles {
         let (mark, previous) = (self.home.join(UNCHECKED), self.home.join(PREVIOUS));
         if mark.try_exists()? {
             return Ok(());
+        }
+        if seeded(StateBug::MarkBeforeMove) {
+            write(&mark, "")?;
         }
         for name in ROOTS {
             let (from, to) = (self.home.join(name), previous.join(name));

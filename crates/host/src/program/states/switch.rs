@@ -1,16 +1,21 @@
 //! Keeps the files of a program that has stopped for a checkpoint or a deployment.
 
 use super::{
-    COMMITTING, KEPT_PREFIX, KeptStates, StartPoint, folder::FolderIndex, kept_layer::KeptLayer,
-    packed::BY_FILE_MARK, retire::lock_folder, stamps::HashCache,
+    COMMITTING, KEPT_PREFIX, KeptStates, StartPoint,
+    bug::{StateBug, seeded},
+    folder::FolderIndex,
+    kept_layer::KeptLayer,
+    packed::BY_FILE_MARK,
+    retire::lock_folder,
+    stamps::HashCache,
 };
 use crate::program::{
     FilesError, Preamble,
-    files::{self, sync_all},
+    files::{self, ROOTS, sync_all},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::{
-    files::{make_folder, write},
+    files::{make_folder, rename, write},
     locked,
 };
 use quorate_types::{Digest, Index, UnixMillis, Wire as _};
@@ -74,6 +79,9 @@ impl KeptStates {
                 files::wait_for_previous(home)?;
                 self.remove_kept(&folder)?;
                 make_folder(&folder).map_err(&to_error)?;
+                if seeded(StateBug::NoteBeforeFiles) {
+                    write_manifest(&folder, &Manifest { next, time, version, shipped: None })?;
+                }
                 for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
                     fs::rename(from, folder.join(to)).map_err(&to_error)?;
                 }
@@ -92,6 +100,28 @@ impl KeptStates {
         drop(lock);
         self.versions().drop_replaced_roots([&start.version, &version]);
         self.remove_older_states()
+    }
+
+    /// Returns the folders that a switch has taken from `home`, if it did not get to its `note`.
+    /// They may be the only copy of answered writes.
+    pub(super) fn undo_unfinished_switch(&self, home: &Path) -> Result<(), FilesError> {
+        let _committing = locked(&COMMITTING);
+        let newest = self.kept_entry();
+        for name in self.store.names() {
+            let entry = name.strip_prefix(KEPT_PREFIX).and_then(|entry| entry.parse().ok());
+            let folder = self.path().join(name);
+            if entry.map(Index) <= newest || folder.join("note").exists() {
+                continue;
+            }
+            for root in ROOTS {
+                if folder.join(root).exists() && !home.join(root).exists() {
+                    make_folder(home).map_err(FilesError::at(home))?;
+                    rename(&folder.join(root), &home.join(root))
+                        .map_err(FilesError::at(&folder))?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Describes the folders that a program has left, if its version has the rule `folder`.

@@ -1,6 +1,7 @@
 //! Mixes everything that a member does to its states, and compares the files with a model.
 
 mod expected;
+mod stops;
 mod store;
 
 use super::{killing::without_syncs, *};
