@@ -77,8 +77,10 @@ pub fn status(
     let mut warnings: Vec<_> = rules.iter().flat_map(outdated).chain(not_saved).collect();
     warnings.extend(notices.filter_map(|notice| notice.warning(audience)));
     warnings.dedup();
+    let states = KeptStates::of(versions.clone());
+    warnings.extend(states.damage_warning());
     warnings.extend(versions.damage_warning());
-    warnings.extend(KeptStates::of(versions.clone()).warnings());
+    warnings.extend(states.repair_warning());
     let rules = rules.unwrap_or_default();
     let dropped = rules.volatile.iter().flatten().map(|name| format!("--volatile-field {name}"));
     let replace = rules.replace.iter().flatten().map(ToString::to_string).chain(dropped).collect();

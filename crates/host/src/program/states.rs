@@ -34,7 +34,7 @@
 //! | function | deletes | kept safe by |
 //! |---|---|---|
 //! | `remove_state` | an offer, with its packed file | callers, which keep the vouched state |
-//! | `erase_before` | the offers before an erased entry, and a spare as old | likewise |
+//! | `erase_before` | the offers before an erased entry, and leftovers as old | likewise |
 //! | `discard_fetched` | the parts of a fetch that has ended | callers, which run no fetch |
 //! | `forget_states_in`, `forget_lost_states` | the offers of a folder that goes | 3 |
 //! | `retire` | a folder that nothing needs, or its older layers | 2 |
@@ -75,14 +75,13 @@ pub(crate) use switch::NextState;
 
 use super::{
     FilesError,
-    files::{Holes, remove, remove_written, sync_all},
+    files::{Holes, remove, sync_all},
     store_folder::StoreFolder,
     versions::ProgramVersions,
 };
 use crate::text::parse_digest;
 use kept_layer::KeptLayer;
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
-use quorate_gateway::ProgramWarning;
 use quorate_rollup::units::Position;
 use quorate_system::{
     files::{ignore_not_found, make_folder, rename, sync_parent, write},
@@ -90,7 +89,6 @@ use quorate_system::{
 };
 use quorate_types::{Digest, Index, Wire as _};
 use retire::lock_folder;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -158,11 +156,6 @@ impl KeptStates {
     /// starts, before it fetches anything.
     pub(crate) fn remove_unfinished(&self) {
         self.store.remove_unfinished();
-    }
-
-    /// Returns the warnings about states that lie aside.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = ProgramWarning> {
-        self.damage_warning().into_iter().chain(self.repair_warning())
     }
 
     /// Creates a sequencer's store, or removes what a crash left in it.
@@ -464,16 +457,12 @@ impl KeptStates {
             same.map_or(self.path().join(format!("{KEPT_PREFIX}{}", manifest.next)), |it| it.1);
         write_manifest(folder, manifest)?;
         sync_all(folder).map_err(FilesError::at(&to))?;
-        if read_manifest(&to).is_none() {
+        if !to.join("note").try_exists().map_err(FilesError::at(&to))? {
             self.remove_kept(&to)?;
             return rename(folder, &to).map_err(FilesError::at(&to));
         }
-        self.forget_states_in(&to).map_err(FilesError::at(&to))?;
-        // After two renames, a kill between them would leave neither state.
-        renameat_with(CWD, folder, CWD, &to, RenameFlags::EXCHANGE)
-            .map_err(io::Error::from)
-            .and_then(|()| sync_parent(&to))
-            .and_then(|()| remove_written(folder))
+        self.forget_states_in(&to)
+            .and_then(|()| self.store.replace(&to, folder))
             .map_err(FilesError::at(&to))
     }
 }

@@ -13,8 +13,12 @@ use super::{
 };
 use quorate_gateway::ProgramWarning;
 use quorate_system::{
-    files::{make_folder, rename},
+    files::{make_folder, rename, sync_parent},
     locked,
+};
+use rustix::{
+    fs::{CWD, RenameFlags, renameat_with},
+    io::Errno,
 };
 use std::{
     fs, io,
@@ -94,6 +98,21 @@ impl StoreFolder {
         create(&new).and_then(commit).and(remove(&scratch))?;
         info!(path = %path.display(), ms = began.elapsed().as_millis(), "stored for the program");
         Ok(())
+    }
+
+    /// Puts an unfinished folder in the place of another, which it removes.
+    pub(super) fn replace(&self, path: &Path, new: &Path) -> io::Result<()> {
+        match renameat_with(CWD, new, CWD, path, RenameFlags::EXCHANGE) {
+            Ok(()) => sync_parent(path).and_then(|()| files::remove_written(new)),
+            // On such a file system, a kill between two renames leaves neither folder.
+            Err(Errno::INVAL | Errno::NOSYS) => {
+                let old = self.unfinished_folder()?;
+                rename(path, &old)?;
+                rename(new, path)?;
+                files::remove_written(&old)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Moves a file or a folder of the store to a name that nothing uses.

@@ -25,7 +25,7 @@ pub(super) const STATE_DAMAGED: &str = "state-damaged";
 
 impl KeptStates {
     /// Returns a warning while a damaged state lies aside.
-    pub(super) fn damage_warning(&self) -> Option<ProgramWarning> {
+    pub(in crate::program) fn damage_warning(&self) -> Option<ProgramWarning> {
         let is_state =
             |name: String| name.starts_with(KEPT_PREFIX) || name.starts_with(STATE_PREFIX);
         let has_any = self.store.damaged_names().any(is_state);

@@ -66,7 +66,7 @@ impl KeptStates {
     }
 
     /// Returns a warning while contradicted files are kept.
-    pub(super) fn repair_warning(&self) -> Option<ProgramWarning> {
+    pub(in crate::program) fn repair_warning(&self) -> Option<ProgramWarning> {
         let reason = format!(
             "a quorum had other files, so this replica took theirs; its own are in program/{} in \
              the data folder, and it replaces no more until you delete that",

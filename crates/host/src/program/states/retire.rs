@@ -103,7 +103,8 @@ impl KeptStates {
     /// Removes the states before an entry, which the log can no longer continue, and a spare that
     /// is as old. They may hold rows that the program has deleted since.
     pub fn erase_before(&self, entry: Index) -> Result<(), FilesError> {
-        // The spare may be older than every state.
+        // These may be older than every state.
+        self.erase_unfinished_switches(entry)?;
         self.spare().erase_until(entry)?;
         let states = self.offered();
         let kept = self.all_kept().filter_map(|folder| Some(read_manifest(&folder)?.next));

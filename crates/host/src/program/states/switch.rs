@@ -19,7 +19,10 @@ use quorate_system::{
     locked,
 };
 use quorate_types::{Digest, Index, UnixMillis, Wire as _};
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 /// The state that a switch keeps.
 #[derive(Debug)]
@@ -107,10 +110,8 @@ impl KeptStates {
     pub(super) fn undo_unfinished_switch(&self, home: &Path) -> Result<(), FilesError> {
         let _committing = locked(&COMMITTING);
         let newest = self.kept_entry();
-        for name in self.store.names() {
-            let entry = name.strip_prefix(KEPT_PREFIX).and_then(|entry| entry.parse().ok());
-            let folder = self.path().join(name);
-            if entry.map(Index) <= newest || folder.join("note").exists() {
+        for (entry, folder) in self.without_note() {
+            if Some(entry) <= newest {
                 continue;
             }
             for root in ROOTS {
@@ -122,6 +123,26 @@ impl KeptStates {
             }
         }
         Ok(())
+    }
+
+    /// Removes what such a switch has left until this entry, once a later state has replaced it.
+    pub(super) fn erase_unfinished_switches(&self, until: Index) -> Result<(), FilesError> {
+        let _committing = locked(&COMMITTING);
+        for (entry, folder) in self.without_note() {
+            if entry <= until && self.has_reached(entry) {
+                self.remove_kept(&folder)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the folders that do not count, with the entries in their names.
+    fn without_note(&self) -> impl Iterator<Item = (Index, PathBuf)> + '_ {
+        self.store.names().filter_map(|name| {
+            let entry = Index(name.strip_prefix(KEPT_PREFIX)?.parse().ok()?);
+            let folder = self.path().join(name);
+            matches!(folder.join("note").try_exists(), Ok(false)).then_some((entry, folder))
+        })
     }
 
     /// Describes the folders that a program has left, if its version has the rule `folder`.

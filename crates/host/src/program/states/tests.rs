@@ -377,6 +377,18 @@ fn an_erasure_leaves_no_older_state_and_no_spare_with_a_deleted_row() {
 }
 
 #[test]
+fn an_erasure_reaches_the_files_of_a_killed_switch_once_a_later_state_has_replaced_them() {
+    let replica = replica(3);
+    checkpoint(&replica, 9, "deleted");
+    let folders = [7, 11].map(|entry| replica.states.path().join(format!("{KEPT_PREFIX}{entry}")));
+    for folder in &folders {
+        fs::create_dir_all(folder.join("work")).unwrap();
+    }
+    replica.states.erase_before(Index(11)).unwrap();
+    assert_eq!(folders.map(|folder| folder.exists()), [false, true]);
+}
+
+#[test]
 fn a_spare_of_unknown_age_is_erased_at_once() {
     let replica = replica(3);
     checkpoint(&replica, 9, "deleted");

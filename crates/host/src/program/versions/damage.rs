@@ -76,6 +76,6 @@ mod tests {
         }
         assert_eq!(versions.store.names().count(), damages.len());
         assert_eq!(versions.damage_warning().unwrap().code, VERSION_DAMAGED);
-        assert!(fixture.states.warnings().next().is_none());
+        assert!(fixture.states.damage_warning().is_none());
     }
 }

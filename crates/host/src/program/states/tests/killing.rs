@@ -47,7 +47,7 @@ const CHANGES: &[libc::c_long] = &[
     libc::SYS_splice,
 ];
 
-/// The older calls of that kind, which only this processor has.
+/// The older calls of that kind, on x86-64.
 #[cfg(target_arch = "x86_64")]
 const OLDER_CHANGES: &[libc::c_long] = &[
     libc::SYS_rename,
@@ -60,8 +60,10 @@ const OLDER_CHANGES: &[libc::c_long] = &[
     libc::SYS_chmod,
     libc::SYS_sendfile,
 ];
+
+/// These are `renameat` and `sendfile` on arm64, for which `libc` lacks names.
 #[cfg(not(target_arch = "x86_64"))]
-const OLDER_CHANGES: &[libc::c_long] = &[];
+const OLDER_CHANGES: &[libc::c_long] = &[38, 71];
 
 /// The calls that open a file, with the position of their flags.
 const OPENS: &[(libc::c_long, u8)] = &[
@@ -69,6 +71,9 @@ const OPENS: &[(libc::c_long, u8)] = &[
     #[cfg(target_arch = "x86_64")]
     (libc::SYS_open, 1),
 ];
+
+/// The request `FICLONE`, whose type differs between C libraries.
+const CLONE_FILE: i32 = 0x4004_9409;
 
 /// How a child ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -96,7 +101,7 @@ pub(super) fn without_syncs<T: Send>(test: impl FnOnce() -> T + Send) -> thread:
 /// # Errors
 /// If this machine does not let a process trace its child.
 pub(super) fn kill_after(changes: usize, test: &str, job: &[u8]) -> nix::Result<Ended> {
-    let mut command = Command::new(env::current_exe().unwrap());
+    let mut command = Command::new("/proc/self/exe");
     command.args(["--exact", test, "--ignored", "--nocapture"]).env(CHILD_VARIABLE, "yes");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -164,6 +169,7 @@ fn rules_for_changes() -> Rules {
     for call in [libc::SYS_write, libc::SYS_writev] {
         rules.insert(call, vec![rule(0, SeccompCmpOp::Gt, libc::STDERR_FILENO)]);
     }
+    rules.insert(libc::SYS_ioctl, vec![rule(1, SeccompCmpOp::Eq, CLONE_FILE)]);
     for &(call, position) in OPENS {
         let has_flag =
             |flag: i32| rule(position, SeccompCmpOp::MaskedEq(flag.cast_unsigned().into()), flag);

@@ -96,7 +96,7 @@ impl Model {
     fn compare(&self) {
         let Self { store: Store { states, plan, .. }, expected, .. } = self;
         assert_eq!(self.newest(), expected.newest, "the newest state is the one that was kept");
-        if expected.is_rotten {
+        if expected.is_rotten || expected.is_torn {
             return;
         }
         for folder in states.all_kept() {

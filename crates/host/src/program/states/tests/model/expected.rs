@@ -19,6 +19,7 @@ pub(super) enum Action {
     Remove(u8),
     EraseBefore(u8),
     Rot,
+    TearSwitch,
     Reopen,
 }
 
@@ -35,6 +36,8 @@ pub(super) struct Expected {
     is_packed: bool,
     /// Whether the disk has damaged the newest state, and nobody has noticed yet.
     pub(super) is_rotten: bool,
+    /// Whether a killed switch has the files that served, until the next start.
+    pub(super) is_torn: bool,
     /// How many states the disk has damaged.
     pub(super) damages: usize,
     pub(super) program: Option<Running>,
@@ -81,6 +84,11 @@ impl Expected {
                 self.damages += 1;
                 Some(Step::Rot)
             }
+            Action::TearSwitch => {
+                self.program.take()?;
+                self.is_torn = true;
+                Some(Step::TearSwitch(self.newest + 2))
+            }
             Action::Reopen => {
                 self.program = None;
                 Some(Step::Reopen)
@@ -101,6 +109,7 @@ impl Expected {
     fn start(&mut self) -> Step {
         let data = self.data_at(self.newest).to_owned();
         self.program = Some(Running { data, has_executed: false, is_confirmed: false });
+        self.is_torn = false;
         Step::Start
     }
 

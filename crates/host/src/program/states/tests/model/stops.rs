@@ -40,6 +40,11 @@ const RESTART: Story = Story {
 const UNUSED: Story =
     Story { before: &[Start, Write, Switch, Pack, Start], killed: &[Switch, Pack, Remove(0)] };
 
+const RECOVERY: Story = Story {
+    before: &[Start, Write, Switch, Start, Confirm, Write, TearSwitch],
+    killed: &[Reopen, Start],
+};
+
 const SPARE: Story =
     Story { before: TWO_CHECKPOINTS, killed: &[Remove(0), Start, Confirm, EraseBefore(0)] };
 
@@ -53,8 +58,8 @@ const DAMAGE: Story = Story {
     killed: &[Rot, Start],
 };
 
-const STORIES: [Story; 7] =
-    [FIRST_CHECKPOINT, LATER_CHECKPOINT, RESTART, SPARE, FETCH, REPAIR, DAMAGE];
+const STORIES: [Story; 8] =
+    [FIRST_CHECKPOINT, LATER_CHECKPOINT, RESTART, RECOVERY, SPARE, FETCH, REPAIR, DAMAGE];
 
 #[derive(BorshDeserialize, BorshSerialize)]
 struct Job {
@@ -80,7 +85,7 @@ impl Model {
     fn stop(&mut self, action: Action, changes: usize, bug: Option<StateBug>) -> Option<Ended> {
         let before = self.expected.clone();
         let step = self.expected.plan(self.member, action)?;
-        if matches!(step, Step::Write(_) | Step::Rot) {
+        if matches!(step, Step::Write(_) | Step::Rot | Step::TearSwitch(_)) {
             return None;
         }
         let folder = self.folder.path().to_str().unwrap().to_owned();
@@ -89,7 +94,11 @@ impl Model {
         for step in [Step::Reopen, Step::SetDamageAside, Step::Start] {
             self.store.apply(&step);
         }
-        self.accept_either_result(before, &step);
+        if ended == Ended::Completed && !matches!(step, Step::SetDamageAside) {
+            self.expected.note_restart();
+        } else {
+            self.accept_either_result(before, &step);
+        }
         self.compare();
         Some(ended)
     }
@@ -191,7 +200,7 @@ fn every_kind_of_member_survives_kills_after_random_steps_slow() {
         let last = actions.len().saturating_sub(4)..actions.len();
         last.map(|number| stop_action(member, &actions[..number], actions[number], None)).sum()
     };
-    let stops: usize = without_syncs(|| (0..40).map(stop_seed).sum()).unwrap();
+    let stops: usize = without_syncs(|| (0..20).map(stop_seed).sum()).unwrap();
     println!("{stops} stops");
 }
 

@@ -4,7 +4,7 @@ use crate::program::{
     Preamble, ProgramPlan,
     files::{self, ROOTS},
     states::{
-        KeptStates, NextState, PackedState,
+        KEPT_PREFIX, KeptStates, NextState, PackedState,
         kept_layer::KeptLayer,
         served::ServedFiles,
         tests::{TIME, plan_in},
@@ -63,6 +63,8 @@ pub(super) enum Step {
     Write(String),
     /// The disk changes the newest state's data.
     Rot,
+    /// A switch to this entry was killed after it had moved the program's folders.
+    TearSwitch(u64),
 }
 
 pub(super) struct Store {
@@ -132,6 +134,13 @@ impl Store {
             Step::Reopen if self.member.role == Role::Sequencer => states.open().unwrap(),
             Step::Reopen => states.remove_unfinished(),
             Step::Write(data) => self.write(data),
+            Step::TearSwitch(next) => {
+                let folder = states.path().join(format!("{KEPT_PREFIX}{next}"));
+                fs::create_dir(&folder).unwrap();
+                for root in ROOTS {
+                    fs::rename(plan.home.join(root), folder.join(root)).unwrap();
+                }
+            }
             Step::Rot => {
                 let (_manifest, folder) = states.newest().unwrap();
                 fs::write(folder.join(ROOTS[0]).join(DATA_FILE), "rotten").unwrap();
