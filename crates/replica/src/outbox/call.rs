@@ -1,6 +1,7 @@
 //! One listed call: this replica's turns, and what it knows of the result.
 
 use super::{
+    contact::Contact,
     first_round::TurnsAhead,
     request::{CallObservation, CallResult, OutboxRequest},
     rules::OutboxRules,
@@ -36,8 +37,7 @@ pub(super) struct Circumstances<'a> {
     pub(super) at: Moment,
     pub(super) me: ReplicaId,
     pub(super) connected: &'a Tally,
-    /// Peers may have planned the turns of listings before this time without this replica.
-    pub(super) skipped_until: UnixMillis,
+    pub(super) contact: &'a Contact,
 }
 
 #[derive(Debug)]
@@ -46,6 +46,8 @@ pub(super) struct ListedCall {
     since: Time,
     /// The agreed time of that listing.
     listed_at: UnixMillis,
+    /// Whether that was the first listing after a start, whose calls wait for earlier attempts.
+    is_inherited: bool,
     /// The replica that has the first turn.
     first: ReplicaId,
     /// This replica's next turn.
@@ -80,15 +82,21 @@ enum Stage {
 }
 
 impl ListedCall {
-    /// A listing has named the call at `listed`. The first replica's turn begins at `begin`.
-    pub(super) fn new(listed: Moment, begin: Time, name: &CallName, committee: Committee) -> Self {
+    /// A listing has named the call at `listed`. Earlier attempts may last until `inherited_until`.
+    pub(super) fn new(
+        listed: Moment,
+        inherited_until: Option<Time>,
+        name: &CallName,
+        committee: Committee,
+    ) -> Self {
         let [a, b, c, d, ..] = sha256(name.id().as_bytes()).0;
         let first = committee.primary(View(u32::from_be_bytes([a, b, c, d]).into()));
         Self {
             since: listed.now,
             listed_at: listed.clock,
+            is_inherited: inherited_until.is_some(),
             first,
-            due: begin,
+            due: inherited_until.map_or(listed.now, |until| until.max(listed.now)),
             stage: Stage::Listed,
             last_turn: None,
             deferred_until: listed.now,
@@ -155,7 +163,7 @@ impl ListedCall {
 
     /// Gives a turn to each connected replica ahead, and then follows those turns.
     fn plan_first_turn(&mut self, known: &Circumstances<'_>) {
-        let Circumstances { at, me, connected, skipped_until } = *known;
+        let Circumstances { at, me, connected, contact } = *known;
         if matches!(self.stage, Stage::Listed) {
             let rank = |replica: &ReplicaId| (*replica < self.first, *replica);
             let mut ahead =
@@ -170,8 +178,11 @@ impl ListedCall {
             };
             self.due = ahead.advance(at.now, has_observed);
         }
-        // After a later outage it would see observations late, and so misplace its turn.
-        if self.listed_at < skipped_until && !seeded(Bug::ReturnedReplicaSends) {
+        // Peers give no turn to a replica that is away. After a later outage, it would also see
+        // observations late, and so misplace its turn.
+        let was_down = !self.is_inherited && contact.has_joined_since(self.listed_at);
+        let is_late = was_down || contact.was_away_since(self.listed_at);
+        if is_late && !seeded(Bug::ReturnedReplicaSends) {
             self.leave_first_round();
         }
     }

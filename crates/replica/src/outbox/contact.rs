@@ -9,8 +9,11 @@ use quorate_types::{Moment, ReplicaId, Tally, Time, UnixMillis};
 /// This replica's contact with a quorum.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
-    /// The last step since it first reached a quorum. A start is no outage.
+    /// The last step since it first reached a quorum.
     last_step: Option<Time>,
+    /// When it first reached one.
+    joined_at: UnixMillis,
+    /// When its peers will have noticed the end of its last outage.
     skipped_until: UnixMillis,
 }
 
@@ -25,13 +28,23 @@ impl Contact {
         if was_away || clock_went_back {
             self.skipped_until = noticed_at;
         }
+        let has_joined_now = has_quorum && self.last_step.is_none();
+        if has_joined_now || self.joined_at > at.clock {
+            self.joined_at = at.clock;
+        }
         if has_quorum || self.last_step.is_some() {
             self.last_step = Some(at.now);
         }
     }
 
-    /// Peers may have planned the turns of listings before this time without this replica.
-    pub(super) fn skipped_until(&self) -> UnixMillis {
-        self.skipped_until
+    /// Whether this replica has been away since the agreed time of a listing.
+    pub(super) fn was_away_since(&self, listed_at: UnixMillis) -> bool {
+        listed_at < self.skipped_until
+    }
+
+    /// Whether it was still down or starting then. This needs no slack, which would cost a round
+    /// after each start of all replicas: its links are up before its first step.
+    pub(super) fn has_joined_since(&self, listed_at: UnixMillis) -> bool {
+        listed_at < self.joined_at
     }
 }

@@ -165,8 +165,7 @@ impl CallSender {
         self.paused_until.retain(|_, until| now < *until);
         let at = Moment { now, clock };
         self.contact.on_step(at, self.me, connected);
-        let skipped_until = self.contact.skipped_until();
-        let known = Circumstances { at, me: self.me, connected, skipped_until };
+        let known = Circumstances { at, me: self.me, connected, contact: &self.contact };
         for (name, call) in &mut self.calls {
             let paused_until = self.paused_until.get(name.destination()).map_or(now, |end| *end);
             if call.take_turn(&known, paused_until) || to_report.contains(name) {
@@ -354,16 +353,16 @@ impl CallSender {
             }
         };
         self.polls.on_listed(now, listing.wake, listing.again);
-        let begin = self.inherited_until.take().map_or(now, |until| until.max(now));
+        let inherited_until = self.inherited_until.take();
         let (mut known, mut problem) = (mem::take(&mut self.calls), None);
         for (destination, id) in listing.calls() {
             if !self.rules.destinations.contains_key(destination) {
                 let name: String = destination.chars().take(32).collect();
                 problem = Some(format!("there is no destination {name:?}"));
             } else if let Some(name) = CallName::new(destination, id) {
-                let call = known
-                    .remove(&name)
-                    .unwrap_or_else(|| ListedCall::new(listed, begin, &name, self.rules.committee));
+                let call = known.remove(&name).unwrap_or_else(|| {
+                    ListedCall::new(listed, inherited_until, &name, self.rules.committee)
+                });
                 self.calls.entry(name).or_insert(call);
             } else {
                 problem = Some(format!(

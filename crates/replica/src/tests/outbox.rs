@@ -282,7 +282,21 @@ fn a_replica_that_was_out_of_touch_skips_the_first_round_and_then_shares_the_oth
         assert_eq!(turns_of_returning(in_turn(0), 10..25, is_paused, 31), [31, 360]);
     }
     assert_eq!(turns_of_returning(in_turn(2), 0..0, false, 16), [106, 270]);
-    assert_eq!(turns_of_returning(in_turn(0), 0..25, false, 16), [25, 360], "a start is no outage");
+}
+
+#[test]
+fn a_replica_that_starts_skips_the_first_round_only_of_calls_that_were_listed_without_it() {
+    assert_eq!(turns_of_returning(in_turn(0), 0..25, false, 16), [360]);
+    assert_eq!(turns_of_returning(in_turn(0), 0..25, false, 26), [26, 360]);
+
+    // After a start of all, a slow replica's first step may follow the first listing.
+    let me = in_turn(0);
+    let mut sender = CallSender::new(Time(0), rules_of(committee()), ReplicaId(me), cosigner(me));
+    sender.on_entries(Time(0), Index(7), &[poll(None, 200, &one_call())]);
+    let submits = |second: &u64| {
+        !sender.step(at_second(*second), UnixMillis(second * 1_000), &everyone()).is_empty()
+    };
+    assert_eq!((2..100).find(submits), Some(45));
 }
 
 #[test]
