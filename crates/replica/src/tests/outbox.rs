@@ -315,7 +315,9 @@ fn an_outage_under_a_wrong_clock_costs_no_turn_after_the_clock_is_corrected() {
 
 #[test]
 fn a_refusal_counts_only_once_it_has_lasted_for_a_round() {
-    let mut sender = sender_after(in_turn(3), 200, &one_call());
+    let mut sender = sender_after(in_turn(3), 200, &json!({}));
+    let listing = LogItem { entry: entry_at(UnixMillis(135_000)), ..poll(None, 200, &one_call()) };
+    sender.on_entries(Time(0), Index(1), &[listing]);
     let refusal = ReceiverReply { status: 403, body: None, retry_after: None };
     let mut turns = Vec::new();
     for second in 0..800 {
