@@ -115,7 +115,7 @@ fn no_failure_shows_a_secret_on_a_public_page_or_in_a_refusal() {
     cluster.send("fine");
     // Other starts must not time out, and a busy machine can need longer than this.
     let patient = fs::read_to_string(user.path(&config(3))).unwrap();
-    user.write(&config(3), patient.replace("\n[copy]\n", "\n[copy]\nstart_timeout_ms = 5000\n"));
+    user.write(&config(3), patient.replace("start_timeout_ms = 30000", "start_timeout_ms = 5000"));
     for (mode, code) in [
         ("exit", "program-ended"),
         ("deaf", "program-not-listening"),
