@@ -51,7 +51,7 @@ pub(super) enum Step {
     },
     Pack,
     Adopt(Fetched),
-    /// Adopts a quorum's state in place of the own ones.
+    /// Adopts a quorum's state in place of its own.
     Replace(Fetched),
     /// Removes the offers of this entry.
     Remove(u64),
