@@ -17,6 +17,9 @@ use std::collections::BTreeMap;
 /// The largest difference between a signature's time and the agreed time, in seconds.
 const SIGNATURE_AGE_S_MAX: u64 = 300;
 
+/// How long a signed request is remembered at least.
+const SIGNED_KEPT_MS: u64 = 2_000 * SIGNATURE_AGE_S_MAX;
+
 /// The length, with quotes, of a key of 128 bits. Such a key identifies a request by itself,
 /// whatever credentials come with it.
 const UNIQUE_KEY_LENGTH_MIN: usize = 24;
@@ -128,11 +131,19 @@ fn fingerprint_with(request: &Request, headers: &[(String, String)]) -> Vec<u8> 
 #[derive(Clone, Debug)]
 struct Seen {
     index: Index,
+    time: UnixMillis,
     /// See [`fingerprints`].
     fingerprints: [Vec<u8>; 2],
     signed: bool,
     /// The response to the same request with other credentials.
     on_refresh: Expected,
+}
+
+impl Seen {
+    /// Whether this is a signed request that could still be replayed at this time.
+    fn must_stay(&self, now: UnixMillis) -> bool {
+        self.signed && now.0.abs_diff(self.time.0) < SIGNED_KEPT_MS
+    }
 }
 
 /// The model's state after some entries.
@@ -167,9 +178,9 @@ impl Model {
         let entry = entry.map_err(|error| Check::Execution.broken(error.to_string()))?;
         if entry.time != self.time {
             // A new slot begins. The previous slot dropped the requests that left the window.
-            self.time = entry.time;
             let oldest = entry.index.0.saturating_sub(self.tuning.replay_window);
-            self.seen.retain(|_, seen| seen.signed || seen.index.0 >= oldest);
+            self.seen.retain(|_, seen| seen.must_stay(self.time) || seen.index.0 >= oldest);
+            self.time = entry.time;
         }
         let Some(exchange) = &item.exchange else { return Ok(None) };
         let (request, index) = (&exchange.request, entry.index);
@@ -207,7 +218,8 @@ impl Model {
             let kept = Expected { status: *status, body: Some(body.clone()), executed: false };
             let conflict = Expected { status: 409, body: None, executed: false };
             let on_refresh = if current[0] != current[1] { kept } else { conflict };
-            self.seen.insert(name, Seen { index, fingerprints: current, signed, on_refresh });
+            let seen = Seen { index, time: self.time, fingerprints: current, signed, on_refresh };
+            self.seen.insert(name, seen);
         }
         match refused {
             Some(refusal) => Ok(Some(refusal)),
@@ -233,9 +245,11 @@ impl Model {
         created.is_some_and(|s| s.abs_diff(self.time.seconds()) > SIGNATURE_AGE_S_MAX)
     }
 
-    /// Returns whether the table of signed requests is full. No run is long enough to expire one.
+    /// Returns whether the table of signed requests is full, and none of them may go.
     fn is_full(&self) -> bool {
-        self.seen.values().filter(|seen| seen.signed).count() >= self.tuning.replay_signed_max
+        let signed = || self.seen.values().filter(|seen| seen.signed);
+        signed().count() >= self.tuning.replay_signed_max
+            && signed().all(|seen| seen.must_stay(self.time))
     }
 
     /// Executes a call, wherever the service runs. After a no-agreement error the call counts as
@@ -308,4 +322,27 @@ fn cas_value(body: &Bytes) -> Option<Bytes> {
     let value = text.strip_prefix("{\"expect\":null,\"set\":\"")?.strip_suffix("\"}")?;
     let string = !value.contains(|c: char| c == '"' || c == '\\' || c.is_control());
     string.then(|| Bytes::from(value.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_has_room_again_once_its_oldest_signed_request_has_expired() {
+        let tuning = Tuning { replay_signed_max: 1, ..crate::Plan::calm(0, 4).tuning };
+        let mut model = Model::new(tuning);
+        let seen = Seen {
+            index: Index(1),
+            time: UnixMillis(0),
+            fingerprints: Default::default(),
+            signed: true,
+            on_refresh: Expected { status: 409, body: None, executed: false },
+        };
+        model.seen.insert(ReplayKey::Salt(Salt([0; 16])), seen);
+        for (now_ms, is_full) in [(599_999, true), (600_000, false)] {
+            model.time = UnixMillis(now_ms);
+            assert_eq!(model.is_full(), is_full);
+        }
+    }
 }
