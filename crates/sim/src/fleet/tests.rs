@@ -214,9 +214,13 @@ fn heavy_requests_give_the_rate_of_single_ones_slow() {
         // Responses come in bursts, and one burst can be a tenth of those in the usual 3 s.
         heavy.time_max = BACKLOG + Duration::from_secs(6);
         let single = FleetConfig { weight: NonZero::<u16>::MIN, ..heavy.clone() };
-        // A weight promises the cost per request. How much the thread idles depends on the bursts.
         let loads = [heavy, single].map(|config| config.run().unwrap());
-        let [heavy, single] = loads.map(|load| load.requests_per_s() / load.busiest);
+        // With lanes the thread sets the rate, and how much it idles depends on the bursts.
+        // Without them the primary's uplink does.
+        let [heavy, single] = loads.map(|load| {
+            let busy = if engine.has_lanes() { load.busiest } else { 1.0 };
+            load.requests_per_s() / busy
+        });
         println!("{engine:?}: {heavy}, {single}");
         assert!((0.95..1.05).contains(&(heavy / single)));
     }
