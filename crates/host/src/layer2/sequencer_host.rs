@@ -184,7 +184,8 @@ async fn serve(
     mut queue: UnboundedReceiver<Work>,
     on_event: &(dyn Fn(HostEvent) + Send + Sync),
 ) {
-    let (states, mut held) = (instance.states.clone(), None);
+    let states = instance.states.clone();
+    let mut held = None;
     loop {
         let work = match held.take() {
             Some(work) => Some(work),
@@ -365,7 +366,8 @@ impl SequencerInstance {
         run_blocking(move || served.set_aside()).await?;
         sleep_until(self.next_start).await;
         self.next_start = Instant::now() + START_INTERVAL;
-        let (states, source) = (self.states.clone(), self.source.clone());
+        let states = self.states.clone();
+        let source = self.source.clone();
         let (plan, previous) = (self.plan.clone(), self.start.take());
         let is_first = previous.is_none();
         let find = move |previous| find_start(&states, source.as_ref(), &plan, previous);
@@ -452,7 +454,8 @@ impl SequencerInstance {
             .await?;
         let (version, layer) = (version.unwrap_or(start.version), Some(KeptLayer::at(next)));
         let state = NextState { next: Index(next.0), time, version, layer };
-        let (states, home) = (self.states.clone(), self.plan.home.clone());
+        let states = self.states.clone();
+        let home = self.plan.home.clone();
         run_blocking(move || states.switch(&home, &start, files == Files::Used, &state)).await?;
         self.checks.on_switch();
         // The limit is for a program that fails. It would slow down a sequencer that catches up.
