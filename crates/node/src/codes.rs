@@ -346,7 +346,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          instances also finish a GET that timed out, but replays skip it. If it changed anything, \
          the program may never restart. Under edition 0, Python and Node processes with the same \
          command also draw the same random values, unless they handle the request themselves. \
-         Upgrade all replicas and sequencers. Then each operator runs `quorate deploy --edition 3` \
+         Upgrade all replicas and sequencers. Then each operator runs `quorate deploy --edition 4` \
          with the command line and the files. After edition 0, replace the keys and tokens that \
          such scripts drew.";
     "program-old-folder-rules":

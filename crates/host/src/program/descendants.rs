@@ -9,7 +9,7 @@ use rustix::{
     process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs, io,
     thread::sleep,
     time::{Duration, Instant},
@@ -59,20 +59,6 @@ pub(super) fn kill_tree(root: i32) {
     }
 }
 
-/// Sends `SIGTERM` to the children that have left this process's group, once no other child is
-/// left. So a database outlives its client. `signalled` holds those that got it before.
-pub(super) fn terminate_daemons(signalled: &mut BTreeSet<i32>) {
-    let (own_group, children) = (group_of(getpid().as_raw_pid()), children());
-    if children.iter().all(|it| group_of(*it) != own_group) {
-        for child in
-            children.into_iter().filter(|it| signalled.insert(*it)).filter_map(Pid::from_raw)
-        {
-            // A child that cannot be signalled is killed after its time.
-            let _ = kill_process(child, Signal::TERM);
-        }
-    }
-}
-
 /// Returns a process and all its descendants.
 pub(super) fn process_tree(root: i32) -> Vec<i32> {
     let mut children = BTreeMap::<_, Vec<_>>::new();
@@ -115,7 +101,7 @@ pub(super) fn ids_in(folder: &str) -> impl Iterator<Item = i32> + use<> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-fn children() -> Vec<i32> {
+pub(super) fn children() -> Vec<i32> {
     // This process has one thread. Not every kernel lists a thread's children.
     if let Ok(list) = fs::read_to_string("/proc/thread-self/children") {
         return list.split_whitespace().filter_map(|id| id.parse().ok()).collect();

@@ -25,11 +25,11 @@ const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files
 const OLD_EDITION: &str = "program-old-edition";
 const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
     random values; upgrade all members, and then run \
-    `quorate deploy --edition 3 --run .. --files ..`";
+    `quorate deploy --edition 4 --run .. --files ..`";
 const EDITION_1_REASON: &str = "one GET that times out can keep the program from ever restarting; \
-    upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
+    upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
 const EDITION_2_REASON: &str = "checkpoints lose files named *.pid, and can keep a failed save; \
-    upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
+    upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
 
 /// Logs a warning if a version that starts has outdated rules.
 pub(crate) fn warn_of_old_rules(versions: &ProgramVersions, version: &Digest) {

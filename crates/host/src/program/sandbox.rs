@@ -13,7 +13,8 @@
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
 //! | `machine` | checks that this machine offers what a version needs |
-//! | `guard`, `supervisor`, `stop` | run the processes around the program, and judge its exit |
+//! | `guard`, `supervisor` | run the processes around the program |
+//! | `old_stop`, `stop` | stop it, and say whether it has saved |
 //! | `environment`, `launch`, `descriptors` | give it its variables and its limit on open files |
 //! | `report` | reports what is enforced, for `quorate status` |
 
@@ -26,6 +27,7 @@ mod kernel;
 pub(super) mod launch;
 mod machine;
 mod mounts;
+mod old_stop;
 mod overlay;
 mod report;
 mod rules;

@@ -109,7 +109,11 @@ fn note_on_releases(running: u8, needed: u8) -> Option<String> {
     if needed < 2 || needed <= running {
         return None;
     }
-    let too_old = if needed == 2 { "0.5.0" } else { "0.6.0" };
+    let too_old = match needed {
+        2 => "0.5.0",
+        3 => "0.6.0",
+        _ => "0.7.0",
+    };
     Some(format!(
         "note: all members must run a release after {too_old} before a quorum accepts this"
     ))
@@ -226,6 +230,7 @@ mod tests {
     fn releases_are_named_only_if_a_member_may_still_run_an_older_one() {
         assert!(note_on_releases(1, 2).unwrap().contains("after 0.5.0"));
         assert!(note_on_releases(2, 3).unwrap().contains("after 0.6.0"));
+        assert!(note_on_releases(3, 4).unwrap().contains("after 0.7.0"));
         assert_eq!([note_on_releases(3, 3), note_on_releases(0, 1)], [None, None]);
     }
 

@@ -95,7 +95,7 @@ impl Preamble {
     pub const NEWEST: Self = Self {
         folder: true,
         contained: true,
-        edition: 3,
+        edition: 4,
         mechanisms: None,
         replace: None,
         own_ports: None,

@@ -13,8 +13,9 @@
 
 use super::{
     Probe, Sandbox, descriptors, launch,
+    old_stop::OldStop,
     stop::Stopped,
-    supervisor::{self, Ended, StopRules, supervise},
+    supervisor::{self, Ended, supervise},
 };
 use crate::program::{
     clock_file, messages::TracedProgram, preload, tracer, versions::image::ImageCommand,
@@ -134,7 +135,7 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
                 traced.as_ref().and_then(|it| clock_file::inherit(it.clock_file.as_ref()?).ok());
             let traced = traced.map(|it| (it, clock));
             sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
-            let stop = StopRules { extra_grace: INIT_GRACE, ..StopRules::default() };
+            let stop = OldStop { extra_grace: INIT_GRACE, ..OldStop::default() };
             let ended = supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)?;
             outcome_of_init(ended)
         }
@@ -189,12 +190,12 @@ fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
     if let Some(library) = &job.library {
         preload::add_to(&mut command, library);
     }
-    let stop = StopRules {
+    let stop = OldStop {
         signals_daemons: job.signals_daemons,
         first_signal: job.image.as_ref().map(|image| image.stop_signal),
         is_program: true,
         is_traced: job.traced.is_some(),
-        ..StopRules::default()
+        ..OldStop::default()
     };
     Ok(match supervise(command, stop, None)? {
         Ended::OnRequest(_) => Stopped::Clean,

@@ -2,7 +2,7 @@
 //!
 //! It starts no thread, because a process cannot do that after it has created a PID namespace.
 
-use super::stop::{self, ExitCheck};
+use super::old_stop::OldStop;
 use crate::program::{
     descendants,
     messages::{GuardMessage, MESSAGE_BYTES, TracedProgram},
@@ -18,15 +18,14 @@ use nix::{
 };
 use rustix::{
     io::{Errno, ioctl_fionbio, read},
-    process::{Pid, Signal, WaitOptions, kill_current_process_group, kill_process, wait},
+    process::{Pid, WaitOptions, wait},
 };
 use std::{
-    collections::BTreeSet,
     fs::File,
     io::{self, Write as _, stdin},
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
     process::{Child, Command, ExitStatus},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// How long a program may take to exit after `SIGTERM`.
@@ -62,25 +61,10 @@ pub(crate) fn wait_for_tracer() -> io::Result<()> {
     }
 }
 
-/// How a supervised command is stopped.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct StopRules {
-    /// Extends the descendants' time to exit.
-    pub(crate) extra_grace: Duration,
-    /// Whether processes in other groups get `SIGTERM` too.
-    pub(crate) signals_daemons: bool,
-    /// The signal that the command gets alone. The others get `SIGTERM` once it has exited.
-    pub(crate) first_signal: Option<i32>,
-    /// Whether the command is the program itself, whose exits show whether it has saved.
-    pub(crate) is_program: bool,
-    /// Whether that program has a tracer.
-    pub(crate) is_traced: bool,
-}
-
 /// Runs a command, and then kills all its descendants. A traced one may have a clock file.
 pub(crate) fn supervise(
     command: Command,
-    stop: StopRules,
+    stop: OldStop,
     traced: Option<(TracedProgram, Option<File>)>,
 ) -> io::Result<Ended> {
     descendants::become_subreaper()?;
@@ -89,14 +73,15 @@ pub(crate) fn supervise(
     ended
 }
 
-struct Supervisor {
-    child: Child,
-    status: Option<ExitStatus>,
+pub(super) struct Supervisor {
+    pub(super) child: Child,
+    pub(super) status: Option<ExitStatus>,
     tracer: Option<Tracer>,
     signals: SignalFd,
     grace_ms: u64,
     must_stop: bool,
-    exits: Option<ExitCheck>,
+    /// The descendants that have ended during the stop, until the stop takes them.
+    pub(super) exits: Vec<(i32, ExitStatus)>,
     /// Whether a message came since the last wait that timed out.
     is_busy: bool,
 }
@@ -126,12 +111,12 @@ impl Supervisor {
             signals,
             grace_ms: GRACE_MS,
             must_stop: false,
-            exits: None,
+            exits: Vec::new(),
             is_busy: false,
         })
     }
 
-    fn run(mut self, stop: StopRules) -> io::Result<Ended> {
+    fn run(mut self, stop: OldStop) -> io::Result<Ended> {
         while !self.must_stop {
             let timeout = self.serve_children().filter(Duration::is_zero);
             if let Some(status) = self.status {
@@ -141,48 +126,24 @@ impl Supervisor {
                 self.sleep(timeout.or(self.is_busy.then_some(BUSY_PERIOD)))?;
             }
         }
+        self.exits.clear();
+        stop.run(&mut self)
+    }
+
+    /// Returns how long the program may take to exit.
+    pub(super) fn grace(&self) -> Duration {
+        Duration::from_millis(self.grace_ms)
+    }
+
+    /// Tells a child that is init to stop the program.
+    pub(super) fn pass_stop_on(&mut self) {
         self.tell_child(GuardMessage::Save { grace_ms: self.grace_ms });
         self.child.stdin = None;
-        let deadline = Instant::now() + Duration::from_millis(self.grace_ms) + stop.extra_grace;
-        if stop.is_program {
-            let exits = self.exits.insert(ExitCheck::begin(stop.is_traced, stop.first_signal));
-            if exits.is_earlier(self.child.id().cast_signed()) {
-                return self.child.wait().map(Ended::ByItself);
-            }
-        }
-        if let Some(signal) = stop.first_signal.and_then(Signal::from_named_raw) {
-            let _ = kill_process(Pid::from_child(&self.child), signal);
-            while let Some(timeout) = self.serve_children()
-                && self.status.is_none()
-            {
-                let Some(left) = deadline.checked_duration_since(Instant::now()) else {
-                    return Ok(Ended::Killed);
-                };
-                self.sleep(Some(timeout.min(left)))?;
-            }
-            stop::terminate_parents(&stop::descendants());
-        }
-        let _ = kill_current_process_group(Signal::TERM);
-        let mut signalled = BTreeSet::new();
-        while let Some(timeout) = self.serve_children() {
-            if stop.signals_daemons {
-                descendants::terminate_daemons(&mut signalled);
-            }
-            let Some(left) = deadline.checked_duration_since(Instant::now()) else {
-                return Ok(Ended::Killed);
-            };
-            self.sleep(Some(timeout.min(left)))?;
-        }
-        let failure = self.exits.and_then(|exits| exits.failure);
-        Ok(failure
-            .map(Ended::Failed)
-            .or(self.status.map(Ended::OnRequest))
-            .unwrap_or(Ended::Killed))
     }
 
     /// Handles the descendants that have stopped or exited. Returns how long this process may
     /// sleep, or `None` if no descendant is left.
-    fn serve_children(&mut self) -> Option<Duration> {
+    pub(super) fn serve_children(&mut self) -> Option<Duration> {
         for _ in 0..STOPS_MAX {
             let (id, status) = match wait(WaitOptions::NOHANG) {
                 Ok(Some(event)) => event,
@@ -205,12 +166,12 @@ impl Supervisor {
         if id == Pid::from_child(&self.child) {
             self.status = Some(status);
         }
-        if let Some(exits) = &mut self.exits {
-            exits.on_exit(id.as_raw_pid(), status);
+        if self.must_stop {
+            self.exits.push((id.as_raw_pid(), status));
         }
     }
 
-    fn sleep(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+    pub(super) fn sleep(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let (pipe, readable) = (stdin(), PollFlags::POLLIN);
         let of_pipe = if self.is_busy { PollFlags::empty() } else { readable };
         let mut sources =
