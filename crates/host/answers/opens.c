@@ -1,9 +1,8 @@
 /* Opens a path without a stop once the tracer has seen it. The tracer reports each path only once,
- * and otherwise changes only the opening of random devices. */
+ * notes who writes to the state, and otherwise changes only the opening of random devices. */
 #include "library.h"
 
-/* With one of these flags, the filter lets the call pass anyway. */
-enum { WRITES_OR_FOLDER = 0200003 };
+enum { WRITES = 03, ONLY_FOLDER = 0200000 };
 enum { PATHS = 1024, PATH_BYTES_MAX = 4096 };
 
 static uint64_t seen[PATHS];
@@ -20,8 +19,17 @@ static int is_ordinary(const char *path) {
     return 0;
 }
 
+/* Returns what tells this call from others, or 0 if it must not be marked. */
+static uint64_t key_of(const char *path, int flags) {
+    /* The filter lets a folder pass anyway. */
+    if (!is_on() || flags & ONLY_FOLDER || !is_ordinary(path)) return 0;
+    if (!(flags & WRITES)) return hash(path);
+    /* The tracer must see each process write, and a relative path may lead elsewhere now. */
+    return *path == '/' ? hash(path) + 2 * call(GETPID, 0, 0, 0, 0, 0, 0) : 0;
+}
+
 long agreed_openat(int folder, const char *path, int flags, int mode) {
-    uint64_t sum = is_on() && !(flags & WRITES_OR_FOLDER) && is_ordinary(path) ? hash(path) : 0;
+    uint64_t sum = key_of(path, flags);
     uint64_t *slot = &seen[sum / 2 % PATHS];
     int is_seen = sum && __atomic_load_n(slot, __ATOMIC_RELAXED) == sum;
     long result = cancellable_call(OPENAT, is_seen ? DIRECT(folder) : folder, (long)path, flags, mode);

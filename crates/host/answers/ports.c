@@ -54,8 +54,15 @@ long agreed_getpeername(int socket, struct address *out, uint32_t *room) {
     return show_port(call(GETPEERNAME, DIRECT(socket), (long)out, (long)room, 0, 0, 0), out, PEER_PORT);
 }
 
+/* The tracer must see each process accept, because such a process can hold data. */
+static int has_accepted(void) {
+    static long last;
+    long process = call(GETPID, 0, 0, 0, 0, 0, 0);
+    return __atomic_exchange_n(&last, process, __ATOMIC_RELAXED) == process;
+}
+
 long agreed_accept4(int socket, struct address *out, uint32_t *room, int flags) {
-    if (!is_agreed(socket, out, room)) {
+    if (!is_agreed(socket, out, room) || !has_accepted()) {
         return finish(cancellable_call(ACCEPT4, socket, (long)out, (long)room, flags));
     }
     return show_port(cancellable_call(ACCEPT4, DIRECT(socket), (long)out, (long)room, flags), out, PEER_PORT);

@@ -21,12 +21,13 @@
 //! | `plan`, `port`, `error` | say what to run, where it listens, and why it does not run |
 //! | `rules` | names the rules under which a version runs |
 //! | `messages`, `notices` | what the replica tells the tracer, and the tracer tells operators |
-//! | `descendants` | finds and kills every process that it started |
+//! | `descendants`, `exits` | find and kill every process that it started, and read its status |
 //! | `files` | recreates its folder, and lists, hashes and copies files |
 
 mod clock_file;
 mod descendants;
 pub(crate) mod error;
+mod exits;
 pub(crate) mod files;
 mod messages;
 mod notices;

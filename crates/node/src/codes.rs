@@ -290,7 +290,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          replica tries again.";
     "program-not-saved":
         "At a checkpoint or deployment, the program may not have saved its state. It had ended \
-         before, a process ended with an error after SIGTERM, or it did not exit within \
+         before, a process ended with an error during the stop, or it did not exit within \
          `save_timeout_ms` and was killed. Its files are discarded: it replays from its last good \
          state and tries again, after a kill with twice the time. If that never helps, `quorate \
          status` shows the setting `keep_killed`, which keeps the files and loses what it had not \
@@ -341,8 +341,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          times that, every instance would have been restored. Make the request faster, raise the \
          timeout, or name it in `read_routes` if it changes nothing.";
     "program-old-edition":
-        "This version of the program has an edition before 3. Checkpoints then lose files named \
-         *.pid, and can keep the files of a program that failed to save. Under editions 0 and 1, \
+        "This version of the program has an edition before 4. Checkpoints can then keep a save that \
+         was cut short, or the files of a server that has crashed. Before edition 3, they also \
+         lose files named *.pid, and can keep a failed save. Under editions 0 and 1, \
          instances also finish a GET that timed out, but replays skip it. If it changed anything, \
          the program may never restart. Under edition 0, Python and Node processes with the same \
          command also draw the same random values, unless they handle the request themselves. \
@@ -354,6 +355,20 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          revives shipped files that the program deleted, resets file times, and splits hard \
          links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
          --agree folder` with the command line and the files.";
+    "program-server-crashed":
+        "A process of the program that listened on a socket has ended with an error or a fault, and \
+         the program went on. What that server held only in memory is lost at the next checkpoint. \
+         From edition 4 on, such a crash ends the whole program, which then replays, unless \
+         `keep_killed` names its version.";
+    "program-kills-at-stop":
+        "At a checkpoint or deployment, one of the program's processes has sent SIGKILL to another, \
+         as a supervisor does after its own timeout. The victim may not have saved. Raise that \
+         timeout, and keep it below `save_timeout_ms`.";
+    "program-stops-slowly":
+        "At a checkpoint or deployment, only the program's first process gets a signal, and its \
+         orphans follow once it has ended. If it neither ends nor passes the signal on, the others \
+         get SIGTERM after half of `save_timeout_ms`. In an image, a process that holds no data is \
+         killed 3 s after the last one that does. Nothing is lost, but clients wait meanwhile.";
     "program-go-unedited":
         "The mechanism `go` edits only executables of Go 1.22 to 1.26 whose runtime has the usual \
          machine code. Another one runs unchanged, so the order of its maps differs between \

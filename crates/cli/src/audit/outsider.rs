@@ -151,7 +151,7 @@ impl Outsider<'_> {
             variables: Vec::new(),
             agreed: None,
             start_timeout: bounded(waits.start_timeout_ms, WAIT_MIN),
-            saving: Saving { timeout, keep_killed: None },
+            saving: Saving { timeout, ..Saving::default() },
             readiness: Readiness { output: waits.ready_output.clone(), wait },
             checkpoint_entries: None,
         }

@@ -174,7 +174,7 @@ impl InstanceTable {
             return Err(invalid("copy.keep_killed", text, "expected a version: 64 hex digits"));
         }
         let timeout = self.save_timeout_ms.map_or(Saving::default().timeout, Duration::from_millis);
-        Ok(Saving { timeout, keep_killed })
+        Ok(Saving { timeout, keep_killed, ..Saving::default() })
     }
 
     /// Returns the default table with these answer rules.

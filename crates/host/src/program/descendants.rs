@@ -18,6 +18,11 @@ use std::{
 /// How long to wait for killed processes. One that hangs on a disk exits by itself later.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How many consecutive samples must be idle. One sample can miss work that moves between threads.
+pub(super) const IDLE_SAMPLES: u32 = 5;
+
+pub(super) const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
+
 /// Makes this process the parent of every descendant that loses its own.
 pub(super) fn become_subreaper() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
@@ -71,6 +76,47 @@ pub(super) fn process_tree(root: i32) -> Vec<i32> {
         next += 1;
     }
     tree
+}
+
+/// Returns all descendants of this process.
+pub(super) fn descendants() -> Vec<i32> {
+    process_tree(getpid().as_raw_pid()).split_off(1)
+}
+
+/// Returns a process's name, which the program has chosen.
+pub(super) fn name_of(process: i32) -> String {
+    let name = fs::read(format!("/proc/{process}/comm")).unwrap_or_default();
+    String::from_utf8_lossy(&name).trim_end().to_owned()
+}
+
+/// Returns whether a thread of the process runs (`R`), or waits for a disk (`D`) or tracer (`t`).
+pub(super) fn is_busy(process: i32) -> bool {
+    let threads = format!("/proc/{process}/task");
+    ids_in(&threads).any(|thread| {
+        matches!(
+            stat_word(&format!("{threads}/{thread}/stat"), 0).as_deref(),
+            Some("R" | "D" | "t")
+        )
+    })
+}
+
+/// A process whose first thread has exited is shown as a zombie too, so its threads are counted.
+pub(super) fn has_ended(id: i32) -> bool {
+    let column = |column| stat_word(&format!("/proc/{id}/stat"), column);
+    column(0).is_none_or(|state| state == "Z" && column(17).is_none_or(|threads| threads == "1"))
+}
+
+/// Whether a signal can do anything to a process: it is handled, awaited, or fatal.
+pub(super) fn reacts_to(process: i32, signal: i32) -> bool {
+    let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
+    let has = |label| has_signal(&status, label, signal) == Some(true);
+    has("SigCgt:") || has("SigBlk:") || !has("SigIgn:") && is_fatal_by_default(signal)
+}
+
+pub(super) fn is_fatal_by_default(signal: i32) -> bool {
+    let ignored = [libc::SIGCHLD, libc::SIGCONT, libc::SIGURG, libc::SIGWINCH];
+    let pausing = [libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
+    !ignored.contains(&signal) && !pausing.contains(&signal)
 }
 
 /// Returns the id of a process's parent.

@@ -1,5 +1,6 @@
 //! What a replica tells the guard and the tracer.
 
+use super::rules::edition::Behaviour;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,11 @@ pub(crate) struct TracedProgram {
     pub(crate) names_root: bool,
     /// The edition of its version.
     pub(crate) edition: u8,
+    pub(crate) behaviour: Behaviour,
+    /// The signal that its first process gets at a stop.
+    pub(crate) stop_signal: i32,
+    /// For an image, the folders of its state, as it sees them.
+    pub(crate) state_folders: Vec<PathBuf>,
 }
 
 /// A message on the pipe to the guard or to init.

@@ -28,6 +28,18 @@ pub const CALLS_UNDETECTED: &str = "outside calls are not detected without the m
 const GO_UNEDITED: &str = "the mechanism `go` cannot edit one of the program's executables, so its \
     expiry checks and maps may differ; build it with Go 1.22 to 1.26, without -pgo or -gcflags";
 
+const SERVER_CRASHED: &str = "was a server, and has crashed, but the program went on; the next \
+    checkpoint lacks whatever that server had not saved";
+
+const KILLED_AT_STOP: &str = "got SIGKILL from the program during a stop, so it may not have saved; \
+    give it more time there";
+
+const STOPS_SLOWLY: &str = "program-stops-slowly";
+const ABANDONED: &str = "did not end at a stop; it had no file of the state open, so it was killed \
+    after 3 s, for which clients waited";
+const STOP_NOT_PASSED_ON: &str = "the program does not pass its stop signal on, so clients wait for \
+    half of `save_timeout_ms` at each checkpoint; start the server with `exec`, or forward the signal";
+
 /// Something that the tracer or the replica has noticed.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Notice {
@@ -41,6 +53,14 @@ pub enum Notice {
     Reachable(Option<u16>),
     /// Requests make an image write to this folder, which is in no volume.
     WritesOutside(String),
+    /// The program has gone on after the crash of this server.
+    ServerCrashed(String),
+    /// During a stop, the program has killed this process, which could hold data.
+    KilledAtStop(String),
+    /// This process held no data, did not end at a stop, and was killed.
+    Abandoned(String),
+    /// Half of a stop's time has passed before all processes got a signal.
+    StopNotPassedOn,
 }
 
 impl fmt::Display for Notice {
@@ -52,6 +72,10 @@ impl fmt::Display for Notice {
             Self::Reachable(Some(port)) => write!(f, "{MARK}reachable {port}"),
             Self::Reachable(None) => write!(f, "{MARK}reachable main"),
             Self::WritesOutside(folder) => write!(f, "{MARK}writes {}", serde_json::json!(folder)),
+            Self::ServerCrashed(name) => write!(f, "{MARK}crashed {}", serde_json::json!(name)),
+            Self::KilledAtStop(name) => write!(f, "{MARK}killed {}", serde_json::json!(name)),
+            Self::Abandoned(name) => write!(f, "{MARK}abandoned {}", serde_json::json!(name)),
+            Self::StopNotPassedOn => write!(f, "{MARK}stop unpassed"),
         }
     }
 }
@@ -64,6 +88,10 @@ impl Notice {
             ("unedited", "go") => Some(Self::GoUnedited),
             ("reachable", port) => Some(Self::Reachable(port.parse().ok())),
             ("writes", folder) => serde_json::from_str(folder).ok().map(Self::WritesOutside),
+            ("crashed", name) => serde_json::from_str(name).ok().map(Self::ServerCrashed),
+            ("killed", name) => serde_json::from_str(name).ok().map(Self::KilledAtStop),
+            ("abandoned", name) => serde_json::from_str(name).ok().map(Self::Abandoned),
+            ("stop", "unpassed") => Some(Self::StopNotPassedOn),
             _ => None,
         }
     }
@@ -71,6 +99,11 @@ impl Notice {
     /// Returns the warning that an audience gets, if any.
     #[must_use]
     pub fn warning(&self, audience: Audience) -> Option<ProgramWarning> {
+        // A program can give its processes any name, also a user's.
+        let process = |name: &str| match audience {
+            Audience::Operators => format!("the process {name:?}"),
+            _ => "a process that the log names".to_owned(),
+        };
         let (code, reason) = match *self {
             Self::OutsideCall(address) => {
                 let named = if audience == Audience::Public { None } else { Some(address) };
@@ -85,6 +118,14 @@ impl Notice {
                 let named = if audience == Audience::Operators { Some(&**folder) } else { None };
                 ("program-writes-outside-volumes", writes_outside(named))
             }
+            Self::ServerCrashed(ref name) => {
+                ("program-server-crashed", format!("{} {SERVER_CRASHED}", process(name)))
+            }
+            Self::KilledAtStop(ref name) => {
+                ("program-kills-at-stop", format!("{} {KILLED_AT_STOP}", process(name)))
+            }
+            Self::Abandoned(ref name) => (STOPS_SLOWLY, format!("{} {ABANDONED}", process(name))),
+            Self::StopNotPassedOn => (STOPS_SLOWLY, STOP_NOT_PASSED_ON.to_owned()),
             Self::OwnPort(_) => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })
@@ -139,13 +180,18 @@ impl Notices {
         of_kind.count() < NOTICES_MAX && self.0.insert(notice.clone())
     }
 
-    /// Prints a new notice into the program's output, whose last line may be unfinished.
-    #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
+    /// Prints a new notice into the program's output.
     pub(super) fn print(&mut self, notice: Notice) {
         if self.add(&notice) {
-            let _ = rustix::io::write(io::stdout(), format!("\n{notice}\n").as_bytes());
+            print_line(&notice.to_string());
         }
     }
+}
+
+/// Writes a line into the program's output, whose last line may be unfinished.
+pub(super) fn print_line(text: &str) {
+    // The replica may be gone.
+    let _ = rustix::io::write(io::stdout(), format!("\n{text}\n").as_bytes());
 }
 
 type Reporter = dyn Fn(ProgramWarning) + Send + Sync;
@@ -261,6 +307,16 @@ mod tests {
         let names_it = |audience| notice.warning(audience).unwrap().reason.contains("/srv/a\\nb c");
         let audiences = [Audience::Public, Audience::Developers, Audience::Operators];
         assert_eq!(audiences.map(names_it), [false, false, true]);
+    }
+
+    #[test]
+    fn only_operators_learn_the_name_of_a_process() {
+        for kind in [Notice::ServerCrashed, Notice::KilledAtStop, Notice::Abandoned] {
+            let notice = kind("a\nb".to_owned());
+            assert_eq!(Notice::parse(notice.to_string().as_bytes()).as_ref(), Some(&notice));
+            let names_it = |audience| notice.warning(audience).unwrap().reason.contains("a\\nb");
+            assert!(names_it(Audience::Operators) && !names_it(Audience::Public));
+        }
     }
 
     #[test]

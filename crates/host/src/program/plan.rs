@@ -105,15 +105,17 @@ impl ProgramPlan {
 /// The operator's settings for saving.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Saving {
-    /// The time from `SIGTERM` to `SIGKILL` in the first attempt.
+    /// The time from the stop signal to `SIGKILL` in the first attempt.
     pub timeout: Duration,
     /// The version, in hex, whose files are kept even if it is killed or fails.
     pub keep_killed: Option<String>,
+    /// Whether that is the plan's own version. It then goes on after the crash of a server.
+    pub survives_crashes: bool,
 }
 
 impl Default for Saving {
     fn default() -> Self {
-        Self { timeout: Duration::from_secs(60), keep_killed: None }
+        Self { timeout: Duration::from_secs(60), keep_killed: None, survives_crashes: false }
     }
 }
 

@@ -30,6 +30,8 @@ const EDITION_1_REASON: &str = "one GET that times out can keep the program from
     upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
 const EDITION_2_REASON: &str = "checkpoints lose files named *.pid, and can keep a failed save; \
     upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
+const EDITION_3_REASON: &str = "checkpoints can keep a save that was cut short; upgrade all \
+    members, and then deploy the running version with `--edition 4`";
 
 /// Logs a warning if a version that starts has outdated rules.
 pub(crate) fn warn_of_old_rules(versions: &ProgramVersions, version: &Digest) {
@@ -104,6 +106,7 @@ fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
         0 => Some(warning(OLD_EDITION, OLD_EDITION_REASON)),
         1 => Some(warning(OLD_EDITION, EDITION_1_REASON)),
         2 => Some(warning(OLD_EDITION, EDITION_2_REASON)),
+        3 => Some(warning(OLD_EDITION, EDITION_3_REASON)),
         _ => None,
     };
     folder.into_iter().chain(edition)

@@ -13,7 +13,7 @@ use super::{
     plan::{InheritedFiles, readiness},
     port::ProgramPorts,
     preload,
-    rules::{mechanism::AGREED_PORT, preamble::ResponseRules},
+    rules::{edition::Behaviour, mechanism::AGREED_PORT, preamble::ResponseRules},
     sandbox::{
         self, Sandbox, environment,
         guard::{GuardedJob, ProcessRole},
@@ -116,6 +116,25 @@ impl ProgramPlan {
         let seed = quorate_proof::sha256(agreed.start_seed.as_bytes());
         let begin = (!is_worker).then_some(GuardMessage::Begin(seed, UnixMillis(agreed.start_ms)));
         Ok(begin.into_iter().chain([GuardMessage::Start(Some(agreed.secret()?.secret))]).collect())
+    }
+
+    /// Returns what the tracer has to know, as far as it is equal at every start.
+    fn traced(&self, image: Option<&ImageStart>) -> TracedProgram {
+        let rules = self.rules();
+        let mut behaviour = Behaviour::of(&rules);
+        // Otherwise a crash just after an answer would stop every replay.
+        behaviour.ends_with_servers &= !self.saving.survives_crashes;
+        TracedProgram {
+            gate_port: self.gate_port,
+            own_ports: rules.own_ports.clone().unwrap_or_default(),
+            names_root: rules.root.is_some() && rules.edition >= 3,
+            edition: rules.edition,
+            behaviour,
+            edits_go: rules.has(Mechanism::Go),
+            stop_signal: image.map_or(libc::SIGTERM, |image| image.command.stop_signal),
+            state_folders: image.map(|image| image.folders.of_state()).unwrap_or_default(),
+            ..TracedProgram::default()
+        }
     }
 
     /// Replaces the placeholders in a command line.
@@ -365,6 +384,15 @@ impl Program {
             Some(watch) if is_traced => Some(watch.start(plan)?),
             _ => None,
         };
+        let traced = is_traced.then(|| TracedProgram {
+            port: claimed.main.number(),
+            seen_port: port,
+            spare_ports: claimed.spares(),
+            folders,
+            clock_file: clock_file.as_ref().map(ClockFile::path),
+            opened: system_watch.is_some().then(|| files::opened(&plan.home)),
+            ..plan.traced(image)
+        });
         let job = GuardedJob {
             line: plan.expand(&prepared.command, port),
             image: image.map(|image| image.command.clone()),
@@ -372,21 +400,10 @@ impl Program {
             lock: files::lock(&plan.home),
             descriptors: rules.descriptors(),
             umask: rules.folder.then_some(folder::UMASK),
-            traced: is_traced.then_some(TracedProgram {
-                port: claimed.main.number(),
-                seen_port: port,
-                spare_ports: claimed.spares(),
-                gate_port: plan.gate_port,
-                own_ports: rules.own_ports.clone().unwrap_or_default(),
-                folders,
-                names_root: rules.root.is_some() && rules.edition >= 3,
-                edition: rules.edition,
-                clock_file: clock_file.as_ref().map(ClockFile::path),
-                opened: system_watch.is_some().then(|| files::opened(&plan.home)),
-                edits_go: rules.has(Mechanism::Go),
-            }),
+            traced,
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
             signals_daemons: rules.edition > 0,
+            behaviour: Behaviour::of(&rules),
         };
         let file_times = plan.watch_times(plan.agreed.as_ref().map(AgreedValues::start_time));
         let (guard, output) =

@@ -14,12 +14,14 @@
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
 //! | `machine` | checks that this machine offers what a version needs |
 //! | `guard`, `supervisor` | run the processes around the program |
-//! | `old_stop`, `stop` | stop it, and say whether it has saved |
+//! | `ordered_stop`, `ending` | stop it in order, and decide on each step |
+//! | `old_stop`, `stop` | stop an older edition, and say whether a program has saved |
 //! | `environment`, `launch`, `descriptors` | give it its variables and its limit on open files |
 //! | `report` | reports what is enforced, for `quorate status` |
 
 mod access;
 mod descriptors;
+mod ending;
 pub(super) mod environment;
 mod filter;
 pub(super) mod guard;
@@ -28,6 +30,7 @@ pub(super) mod launch;
 mod machine;
 mod mounts;
 mod old_stop;
+mod ordered_stop;
 mod overlay;
 mod report;
 mod rules;

@@ -14,22 +14,33 @@
 //! | `vdso` | gives each process the clock file |
 //! | `library` | tells the preloaded library what it may repeat |
 //! | `go` | edits Go's runtime |
-//! | `deaths` | notices that the machine has killed one of its processes |
+//! | `processes`, `family` | follow its processes, and know who has forked whom |
+//! | `keepers` | finds the processes that can hold data |
+//! | `deaths`, `crashes` | notice that the machine has killed a process, or a server has crashed |
+//! | `stopping` | judges the exits during a stop |
+//! | `kills`, `signals` | read the calls that send signals, and give each to the right thread |
 //! | `opened` | reports which files of the machine the program uses |
 //! | `network` | translates ports, and ties listeners to the loopback device |
 //! | `attributes`, `identities` | give files equal times, inode numbers and order, and hide holes |
 
 mod attributes;
 mod clock;
+mod crashes;
 mod deaths;
 mod devices;
+mod family;
 mod filter;
 mod go;
 mod identities;
+mod keepers;
+mod kills;
 mod library;
 mod network;
 mod opened;
+mod processes;
 mod randomness;
+mod signals;
+mod stopping;
 mod thread;
 mod vdso;
 
@@ -37,12 +48,11 @@ pub(super) use filter::install;
 pub(super) use go::is_go;
 
 use super::{
-    descendants,
+    exits::RunningProcess,
     messages::{GuardMessage, TracedProgram},
 };
 use attributes::{Attributes, PendingStat};
 use clock::{Clock, PendingWait};
-use deaths::Deaths;
 use devices::Devices;
 use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
@@ -53,6 +63,7 @@ use nix::{
     unistd::Pid,
 };
 use opened::OpenedFiles;
+use processes::Processes;
 use quorate_system::ptrace::{Resume, listen, resume};
 use quorate_types::{Digest, UnixMillis};
 use randomness::Streams;
@@ -61,8 +72,8 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Write as _},
-    os::fd::IntoRawFd as _,
-    process::{Command, Stdio},
+    os::{fd::IntoRawFd as _, unix::process::ExitStatusExt as _},
+    process::{Command, ExitStatus, Stdio},
 };
 use thread::Thread;
 
@@ -99,6 +110,8 @@ enum AfterCall {
     Wait(PendingWait),
     /// Ends a call that has sent `SIGKILL`.
     Kill,
+    /// Looks at a file that may have been opened for writing.
+    Opened,
     Stat(PendingStat),
     /// Sorts the folder entries that are returned here.
     Listing(u64),
@@ -112,7 +125,7 @@ pub(super) struct Tracer {
     clock: Clock,
     streams: Streams,
     devices: Devices,
-    deaths: Deaths,
+    processes: Processes,
     network: Network,
     attributes: Attributes,
     go: Option<GoEditor>,
@@ -147,7 +160,7 @@ impl Tracer {
                 program.edition,
                 program.opened.as_deref().and_then(OpenedFiles::open),
             ),
-            deaths: Deaths::new(init, program.edition),
+            processes: Processes::new(init, &program),
             network: Network::new(&program),
             attributes: Attributes::new(
                 program.folders,
@@ -165,12 +178,15 @@ impl Tracer {
             GuardMessage::Start(secret) => {
                 self.streams.set_secret(secret);
                 self.clock.on_start();
+                self.processes.crashes.on_start();
             }
             GuardMessage::Begin(seed, time) => {
+                self.processes.crashes.on_request();
                 self.clock.begin(time);
                 self.streams.set_seed(Some(seed));
             }
             GuardMessage::BeginReads(seed, time) => {
+                self.processes.crashes.on_request();
                 self.clock.begin_reads(time);
                 self.streams.set_seed(Some(seed));
             }
@@ -178,35 +194,55 @@ impl Tracer {
                 self.clock.end();
                 self.streams.set_seed(None);
             }
-            GuardMessage::Live(is_live) => self.deaths.is_live = is_live,
+            GuardMessage::Live(is_live) => self.processes.deaths.is_live = is_live,
             GuardMessage::Save { .. } => {}
         }
     }
 
+    /// Notes that a stop begins. Returns the program's first process, if that runs.
+    pub(super) fn begin_stop(&mut self) -> Option<i32> {
+        let first = self.processes.begin_stop();
+        if self.is_running { first } else { None }
+    }
+
+    /// Returns the processes that still run during a stop.
+    pub(super) fn processes(&mut self) -> Vec<RunningProcess> {
+        self.processes.running()
+    }
+
+    /// Whether a keeper has failed during the stop.
+    pub(super) fn has_stop_failed(&self) -> bool {
+        self.processes.has_stop_failed()
+    }
+
     /// Handles a status that `wait` returned, and lets a stopped thread go on.
     pub(super) fn on_change(&mut self, id: i32, status: i32) {
-        let (thread, pending) = (Thread(Pid::from_raw(id)), self.pending.remove(&id));
+        let thread = Thread(Pid::from_raw(id));
+        let pending = self.pending.remove(&id);
         if !libc::WIFSTOPPED(status) {
-            // A thread that is killed during another stop may skip the one before its exit.
-            self.on_exit(thread, status);
-            self.deaths.forget(thread);
+            self.processes.after_exit(thread, ExitStatus::from_raw(status));
             self.streams.forget(thread);
             self.devices.forget(thread);
             return self.clock.forget(thread);
         }
+        let event = || ptrace::getevent(thread.0).unwrap_or(0) as i32;
         let mut delivered = 0;
         match (status >> 16, libc::WSTOPSIG(status)) {
             (libc::PTRACE_EVENT_STOP, SIGSTOP | SIGTSTP | SIGTTIN | SIGTTOU) => {
                 return drop(listen(id));
             }
             (0, CALL_END) => _ = pending.and_then(|it| self.finish_call(thread, it)),
-            (0, signal) => delivered = signal,
+            (0, signal) => delivered = self.processes.on_signal(thread, signal),
             (libc::PTRACE_EVENT_EXIT, _) => {
-                self.on_exit(thread, ptrace::getevent(thread.0).unwrap_or(0) as i32)
+                self.processes.before_exit(thread, ExitStatus::from_raw(event()));
             }
             (libc::PTRACE_EVENT_SECCOMP, _) => _ = self.start_call(thread),
+            (libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE, _) => {
+                self.add_process(Thread(Pid::from_raw(event())));
+            }
             _ if id == self.init => {}
             (libc::PTRACE_EVENT_STOP, _) => {
+                self.add_process(thread);
                 self.clock.rows.iter_mut().for_each(|it| it.on_new_thread(thread))
             }
             (libc::PTRACE_EVENT_EXEC, _) => _ = self.start_image(thread),
@@ -217,17 +253,9 @@ impl Tracer {
         let _ = resume(id, how, delivered);
     }
 
-    /// Ends the whole program, if its machine has killed this thread.
-    fn on_exit(&mut self, thread: Thread, status: i32) {
-        let Some(signal) = self.deaths.on_exit(thread, status) else { return };
-        let process = thread.process().unwrap_or(thread);
-        let name = std::fs::read_to_string(process.entry("comm")).unwrap_or_default();
-        descendants::kill_tree(self.init);
-        let line = format!(
-            "\n(the machine ended the process {:?} with signal {signal}; check its memory and disk)\n",
-            name.trim_end()
-        );
-        let _ = rustix::io::write(io::stdout(), line.as_bytes());
+    /// Looks at a thread that may be a new process.
+    fn add_process(&mut self, thread: Thread) {
+        self.processes.add(thread);
     }
 
     /// Edits the auxiliary vector of a new process image. The kernel's vDSO has the real time.
@@ -237,6 +265,7 @@ impl Tracer {
         let former = Thread(Pid::from_raw(ptrace::getevent(thread.0).ok()? as i32));
         if former != thread {
             self.clock.forget(former);
+            self.processes.family.remove(former);
         }
         let stack = ptrace::getregs(thread.0).ok()?.rsp;
         let [count] = thread.read_words(stack)?;
@@ -276,7 +305,7 @@ impl Tracer {
         let libc::user_regs_struct { orig_rax, rdi, rsi, rdx, r10, r8, r9, .. } = registers;
         let (number, arguments) = (orig_rax.cast_signed(), [rdi, rsi, rdx, r10, r8, r9]);
         let call = SystemCall { thread, number, arguments };
-        let action = self.deaths.handle(&call).or_else(|| self.answer(&call))?;
+        let action = self.processes.handle(&call).or_else(|| self.answer(&call))?;
         match action {
             Action::Return(value) => {
                 (registers.orig_rax, registers.rax) = (u64::MAX, value);
@@ -314,10 +343,14 @@ impl Tracer {
             (AfterCall::Wait(wait), _) => self.clock.finish_wait(thread, &wait, result),
             (AfterCall::Repeat(call), _) => self.network.repeat(thread, &call),
             (AfterCall::Kill, _) => {
-                self.deaths.finish(thread);
+                self.processes.deaths.finish(thread);
                 Some(())
             }
             (_, None) => None,
+            (AfterCall::Opened, _) => {
+                let Processes { keepers, family, .. } = &mut self.processes;
+                keepers.on_opened(thread, result.cast_unsigned(), family)
+            }
             (AfterCall::Address(address), _) => {
                 self.network.finish(thread, address, result.cast_unsigned())
             }
@@ -351,7 +384,7 @@ pub(super) fn probe(mut child: Command) -> io::Result<()> {
 
 /// Checks that the tracer answers the calls of this process.
 pub(super) fn check_from_inside() -> io::Result<()> {
-    let device = install(0)?.remove(0);
+    let device = install(&TracedProgram::default())?.remove(0);
     // Only the tracer returns this descriptor.
     let opened = File::open(devices::RANDOM_PATH)?.into_raw_fd();
     // The draw makes it write to this process, for which a system call filter could kill it.

@@ -35,7 +35,7 @@ pub use root::stored::StoredRoots;
 pub use rules::Hints;
 
 use super::{
-    FilesError, Preamble, ProgramPlan, Readiness,
+    FilesError, Preamble, ProgramPlan, Readiness, Saving,
     files::{copy_files, hash_entry, list_entries, remove, sync_all},
     plan::SystemWatch,
     store_folder::StoreFolder,
@@ -209,8 +209,11 @@ impl ProgramVersions {
         } else {
             None
         };
+        let named = plan.saving.keep_killed.as_ref();
+        let survives_crashes = named.is_some_and(|named| self.is_named_by(version, named));
         Some(ProgramPlan {
             command,
+            saving: Saving { survives_crashes, ..plan.saving.clone() },
             system,
             files,
             inherits: None,

@@ -76,9 +76,10 @@ fn cause_of(stopped: Stopped, grace: Duration) -> Option<String> {
     Some(match stopped {
         Stopped::Clean => return None,
         Stopped::Killed => {
-            format!("was killed, because it did not exit within {grace:?} of SIGTERM")
+            format!("was killed, because it did not exit within {grace:?} of its stop signal")
         }
-        Stopped::Failed => "ended with an error after SIGTERM".to_owned(),
+        Stopped::Failed => "ended with an error after its stop signal".to_owned(),
+        Stopped::CutShort => "killed one of its own processes".to_owned(),
         Stopped::Earlier => "had ended before it could save".to_owned(),
         Stopped::Lost => "lost a process".to_owned(),
     })
@@ -86,7 +87,7 @@ fn cause_of(stopped: Stopped, grace: Duration) -> Option<String> {
 
 fn advice(stopped: Stopped, version: Digest) -> String {
     let retry = match stopped {
-        Stopped::Clean | Stopped::Lost => return String::new(),
+        Stopped::Clean | Stopped::CutShort | Stopped::Lost => return String::new(),
         Stopped::Killed => "gets more time. If it never exits",
         Stopped::Failed | Stopped::Earlier => "tries again. If it always ends so",
     };
@@ -101,6 +102,7 @@ fn advice(stopped: Stopped, version: Digest) -> String {
 fn keeps_files(stopped: Stopped, rules: &Preamble, is_unusual: bool) -> bool {
     match stopped {
         Stopped::Lost => false,
+        Stopped::CutShort => true,
         _ if !rules.folder => true,
         Stopped::Failed => rules.edition < 3 && !is_unusual,
         _ => false,
@@ -116,7 +118,7 @@ mod tests {
         let keeps = |stopped, edition, is_unusual| {
             keeps_files(stopped, &Preamble { edition, ..Preamble::NEWEST }, is_unusual)
         };
-        assert!(keeps(Stopped::Failed, 2, false));
+        assert!(keeps(Stopped::Failed, 2, false) && keeps(Stopped::CutShort, 3, true));
         assert!(!keeps(Stopped::Failed, 2, true) && !keeps(Stopped::Failed, 3, false));
         for stopped in [Stopped::Killed, Stopped::Earlier, Stopped::Lost] {
             assert!(!keeps(stopped, 2, false));

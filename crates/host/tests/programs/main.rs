@@ -3,12 +3,14 @@
 mod answers;
 mod clock_file;
 mod deaths;
+mod image;
 mod reachable;
 mod replica;
 mod runtimes;
 mod saves;
 mod sequencer;
 mod site;
+mod stops;
 mod tokens;
 mod traced;
 
@@ -77,6 +79,13 @@ fn main() {
         saves::a_failed_save_is_no_checkpoint_unless_an_older_program_always_fails
         saves::zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save
         saves::a_sequencer_keeps_no_files_of_a_failed_save_at_a_deployment
+        stops::a_server_gets_one_signal_whether_or_not_its_wrapper_forwards_it
+        stops::a_wrapper_that_ignores_the_stop_only_delays_it
+        stops::a_save_that_its_own_supervisor_kills_is_no_checkpoint_from_edition_4_on
+        stops::the_first_thread_gets_a_signal_that_a_continue_follows
+        stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
+        stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop
+        stops::a_stop_signal_that_can_do_nothing_is_replaced
         a_daemon_gets_its_signal_after_the_program_has_exited
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives
@@ -234,7 +243,8 @@ fn the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
     for (keeps, expected, starts) in [(false, Err("program-not-saved"), 1), (true, Ok(()), 2)] {
         let (site, command) = (Site::with_common_secret(), Preamble::NEWEST.join(&line));
         let keep_killed = keeps.then(|| site.add(&command).to_string());
-        let saving = Saving { timeout: Duration::from_millis(100), keep_killed };
+        let saving =
+            Saving { timeout: Duration::from_millis(100), keep_killed, ..Saving::default() };
         let mut program =
             ReplayProgram::new(ProgramPlan { command, saving, ..site.plan() }).unwrap();
         block_on(async {
@@ -250,20 +260,27 @@ fn the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
 }
 
 fn a_daemon_gets_its_signal_after_the_program_has_exited() {
-    let site = Site::with_common_secret();
     let daemon = "trap 'echo daemon >>exits; exit' TERM; : >up; while :; do sleep 0.1; done";
-    fs::write(site.path("shop/daemon.sh"), daemon).unwrap();
     let start = "setsid -f sh daemon.sh; until [ -e up ]; do sleep 0.1; done";
-    let line = format!("{start}; trap 'sleep 0.3; echo program >>exits' TERM; {}", command("one"));
-    let command = Preamble::NEWEST.join(&line);
-    let mut program = ReplayProgram::new(ProgramPlan { command, ..site.plan() }).unwrap();
-    block_on(async {
-        program.restart().await.unwrap();
-        program.process().unwrap().begin_request(UnixMillis(5), Digest::ZERO).await;
-        program.checkpoint(Index(9), UnixMillis(5), None).await.unwrap();
-    });
-    let exits = fs::read_to_string(site.path("data/versions/kept-9/work/exits")).unwrap();
-    assert_eq!(exits, "program\ndaemon\n");
+    let saving = "trap 'sleep 0.3; echo program >>exits; exit 0' TERM";
+    let line = format!("{start}; {saving}; {} & wait", command("one"));
+    for edition in [3, 4] {
+        let site = Site::with_common_secret();
+        fs::write(site.path("shop/daemon.sh"), daemon).unwrap();
+        let command = Preamble { edition, ..Preamble::NEWEST }.join(&line);
+        assert_eq!(stops::checkpoint(ProgramPlan { command, ..site.plan() }), Ok(()));
+        let exits = fs::read_to_string(site.path("data/versions/kept-9/work/exits")).unwrap();
+        assert_eq!(exits, "program\ndaemon\n");
+    }
+}
+
+#[track_caller]
+fn wait_until(mut is_done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !is_done() {
+        assert!(Instant::now() < deadline, "the time is over");
+        sleep(Duration::from_millis(5));
+    }
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -63,7 +63,7 @@ pub(crate) fn a_failed_save_is_no_checkpoint_unless_an_older_program_always_fail
 pub(crate) fn zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save() {
     let site = Site::with_common_secret();
     let parent = "sh -c \"trap 'exit 3' TERM; : >$TMPDIR/up; while :; do sleep 0.05; done\" &
-        trap 'wait; exit 0' TERM; wait";
+        trap 'kill $!; wait; exit 0' TERM; wait";
     fs::write(site.path("shop/parent.sh"), parent).unwrap();
     // Python becomes the parent of `false`, and never reaps it.
     let line = format!(

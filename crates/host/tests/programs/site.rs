@@ -4,7 +4,7 @@ use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules,
     agreed::{AgreedValues, read_program_secret, save_program_secret},
-    program::{NoticeBoard, ProgramPlan, Readiness, SandboxExceptions, states::KeptStates},
+    program::{Notice, NoticeBoard, ProgramPlan, Readiness, SandboxExceptions, states::KeptStates},
 };
 use quorate_proof::{ChainRules, Coverage};
 use quorate_types::{Digest, Request, Salt, UnixMillis};
@@ -97,6 +97,10 @@ impl Site {
     /// Stores a version, as a deployment does.
     pub(crate) fn add(&self, command: &str) -> Digest {
         self.states().versions().add(command, Some(&self.path("shop"))).unwrap().0
+    }
+
+    pub(crate) fn wait_for(&self, notice: &Notice) {
+        crate::wait_until(|| self.1.all().contains(notice));
     }
 
     /// Returns whether a process holds the program's lock.

@@ -15,6 +15,9 @@ const FROM_EDITION_2: &str = "warning: from edition 2 on, a GET that never ends 
     instances, unless `read_routes` names it; and with `namespaces`, the user is `quorate`";
 const FROM_EDITION_3: &str = "warning: from edition 3 on, a checkpoint or deployment waits until \
     the program exits on SIGTERM without an error; check that with `quorate doctor determinism`";
+const FROM_EDITION_4: &str = "warning: from edition 4 on, only the first process gets the stop \
+    signal, and the crash of a server ends the program. An edition cannot be lowered, so make a \
+    backup, and run `quorate doctor determinism` first";
 
 const NO_FILES: &str = "the running version has files, but this one has none, so it may not start; \
     name its folder with --files. To take an acceptance back, deploy the running version";
@@ -193,7 +196,8 @@ fn check(
 }
 
 fn notes_on_raising(from: u8, to: u8) -> String {
-    let notes = [AFTER_EDITION_0, FROM_EDITION_2, FROM_EDITION_3].into_iter().zip(1..);
+    let notes =
+        [AFTER_EDITION_0, FROM_EDITION_2, FROM_EDITION_3, FROM_EDITION_4].into_iter().zip(1..);
     let passed = notes.filter(|(_, edition)| from < *edition && *edition <= to);
     Vec::from_iter(passed.map(|(note, _)| note)).join("\n")
 }
@@ -224,6 +228,7 @@ mod tests {
     fn a_raise_has_the_note_of_each_edition_that_it_passes() {
         assert_eq!(notes_on_raising(0, 2), [AFTER_EDITION_0, FROM_EDITION_2].join("\n"));
         assert_eq!(notes_on_raising(2, 3), FROM_EDITION_3);
+        assert_eq!(notes_on_raising(3, 4), FROM_EDITION_4);
     }
 
     #[test]

@@ -3,14 +3,9 @@
 //! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
 //! instances get that signal just after the same request, so several could lose the same write.
 
-use crate::program::descendants::{ids_in, process_tree, stat_word};
+use crate::program::descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, is_busy, process_tree};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// How many consecutive samples must be idle. One sample can miss work that moves between threads.
-const IDLE_SAMPLES: u32 = 5;
-
-const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
 
 /// Waits until no process below `root` computes or waits for a disk, but at most for `limit`.
 pub(crate) async fn wait_until_idle(root: u32, limit: Duration) {
@@ -19,17 +14,6 @@ pub(crate) async fn wait_until_idle(root: u32, limit: Duration) {
         sleep(SAMPLE_PERIOD.min(limit / 100)).await;
         idle = if process_tree(root.cast_signed()).into_iter().any(is_busy) { 0 } else { idle + 1 };
     }
-}
-
-/// Returns whether a thread of the process runs (`R`), or waits for a disk (`D`) or tracer (`t`).
-fn is_busy(process: i32) -> bool {
-    let threads = format!("/proc/{process}/task");
-    ids_in(&threads).any(|thread| {
-        matches!(
-            stat_word(&format!("{threads}/{thread}/stat"), 0).as_deref(),
-            Some("R" | "D" | "t")
-        )
-    })
 }
 
 #[cfg(test)]

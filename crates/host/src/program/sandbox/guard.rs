@@ -8,17 +8,18 @@
 //! The pipe also closes when the parent dies. So whichever process is killed, nothing of the
 //! program remains. A program that is neither confined nor traced is the guard's own child.
 //!
-//! When a pipe closes, all of the program's processes first get `SIGTERM` and time to exit. The
-//! shell exits at once, but its child may have something to save.
+//! When the guard's pipe closes, the program first gets signals and time to save. The guard sends
+//! those if it traces a program of edition 4 or later. Otherwise the program's parent does.
 
 use super::{
     Probe, Sandbox, descriptors, launch,
     old_stop::OldStop,
     stop::Stopped,
-    supervisor::{self, Ended, supervise},
+    supervisor::{self, Ended, StopRules, supervise},
 };
 use crate::program::{
-    clock_file, messages::TracedProgram, preload, tracer, versions::image::ImageCommand,
+    clock_file, messages::TracedProgram, notices::print_line, preload, rules::edition::Behaviour,
+    tracer, versions::image::ImageCommand,
 };
 use nix::sys::personality::{self, Persona};
 use rustix::{
@@ -75,6 +76,39 @@ pub(crate) struct GuardedJob {
     pub(crate) has_fixed_addresses: bool,
     /// Whether processes that have left the group get `SIGTERM` too.
     pub(crate) signals_daemons: bool,
+    pub(crate) behaviour: Behaviour,
+}
+
+impl GuardedJob {
+    fn stop_signal(&self) -> i32 {
+        self.image.as_ref().map_or(libc::SIGTERM, |image| image.stop_signal)
+    }
+
+    /// Returns how a guard stops its init.
+    fn stop_of_init(&self) -> StopRules {
+        if self.behaviour.ends_in_order && self.traced.is_some() {
+            return StopRules::Ordered(self.stop_signal());
+        }
+        StopRules::Old(OldStop { extra_grace: INIT_GRACE, ..OldStop::default() })
+    }
+
+    /// Returns how the program's parent stops it.
+    fn stop_of_program(&self) -> StopRules {
+        if !self.behaviour.ends_in_order {
+            return StopRules::Old(OldStop {
+                signals_daemons: self.signals_daemons,
+                first_signal: self.image.as_ref().map(|image| image.stop_signal),
+                is_program: true,
+                is_traced: self.traced.is_some(),
+                ..OldStop::default()
+            });
+        }
+        if self.traced.is_some() {
+            StopRules::ByGuard
+        } else {
+            StopRules::Ordered(self.stop_signal())
+        }
+    }
 }
 
 impl ProcessRole {
@@ -106,7 +140,7 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
         ProcessRole::Probe(probe) => {
             let outcome = probe.run();
             let code = i32::from(outcome.is_err());
-            print(&outcome.unwrap_or_else(|error| error.to_string()));
+            print_line(&outcome.unwrap_or_else(|error| error.to_string()));
             exit(code)
         }
     };
@@ -135,7 +169,7 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
                 traced.as_ref().and_then(|it| clock_file::inherit(it.clock_file.as_ref()?).ok());
             let traced = traced.map(|it| (it, clock));
             sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
-            let stop = OldStop { extra_grace: INIT_GRACE, ..OldStop::default() };
+            let stop = job.stop_of_init();
             let ended = supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)?;
             outcome_of_init(ended)
         }
@@ -147,15 +181,16 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
 }
 
 fn outcome_of_init(ended: Ended) -> Stopped {
-    let (Ended::ByItself(status) | Ended::OnRequest(status)) = ended else {
-        return Stopped::Killed;
+    let status = match ended {
+        Ended::ByItself(status) | Ended::OnRequest(status) => status,
+        Ended::Judged(stopped) => return stopped,
+        Ended::Killed => return Stopped::Killed,
     };
-    let Some(code) = status.code() else {
+    if status.code().is_none() {
         // Otherwise init has printed the program's exit status.
-        print(&format!("(ended with {status})"));
-        return Stopped::Lost;
-    };
-    Stopped::from_number(code)
+        print_line(&format!("(ended with {status})"));
+    }
+    Stopped::of_init(status)
 }
 
 /// Stops the kernel from randomising the addresses of the processes that this one starts.
@@ -171,7 +206,7 @@ fn init(job: &GuardedJob, sandbox: Option<&Sandbox>) -> io::Result<Infallible> {
     // Nobody can begin to trace this process once it is in the sandbox.
     job.traced.iter().try_for_each(|_| supervisor::wait_for_tracer())?;
     sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
-    let _random_devices = job.traced.as_ref().map(|it| tracer::install(it.edition)).transpose()?;
+    let _random_devices = job.traced.as_ref().map(tracer::install).transpose()?;
     exit(run_shell(job)? as i32)
 }
 
@@ -190,28 +225,13 @@ fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
     if let Some(library) = &job.library {
         preload::add_to(&mut command, library);
     }
-    let stop = OldStop {
-        signals_daemons: job.signals_daemons,
-        first_signal: job.image.as_ref().map(|image| image.stop_signal),
-        is_program: true,
-        is_traced: job.traced.is_some(),
-        ..OldStop::default()
-    };
-    Ok(match supervise(command, stop, None)? {
+    Ok(match supervise(command, job.stop_of_program(), None)? {
         Ended::OnRequest(_) => Stopped::Clean,
         Ended::Killed => Stopped::Killed,
+        Ended::Judged(stopped) => stopped,
         Ended::ByItself(status) => {
-            print(&format!("(ended with {status})"));
+            print_line(&format!("(ended with {status})"));
             Stopped::Earlier
         }
-        Ended::Failed(status) => {
-            print(&format!("(after SIGTERM, a process ended with {status})"));
-            Stopped::Failed
-        }
     })
-}
-
-/// Writes a line to the program's output, where an operator looks for it.
-fn print(text: &str) {
-    let _ = writeln!(io::stdout().lock(), "{text}");
 }

@@ -4,17 +4,21 @@
 //! ends as `SIGTERM` or an image's own signal asks. Earlier zombies do not count, and neither do
 //! children that their own parent reaps: the workers of healthy servers often exit with errors.
 
-use super::supervisor::{Ended, Supervisor};
+use super::{
+    stop::Stopped,
+    supervisor::{Ended, Supervisor},
+};
 use crate::program::{
-    descendants::{children, group_of, has_signal, process_tree, stat_word},
+    descendants::{children, descendants, group_of, has_ended, has_signal, name_of},
+    exits::{self, signal_of},
+    notices::print_line,
     parent_of,
 };
-use libc::{SIGINT, SIGKILL, SIGTERM};
+use libc::{SIGKILL, SIGTERM};
 use rustix::process::{Pid, Signal, getpid, kill_current_process_group, kill_process};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
-    os::unix::process::ExitStatusExt as _,
     process::ExitStatus,
     thread::sleep,
     time::{Duration, Instant},
@@ -40,6 +44,9 @@ pub(crate) struct OldStop {
 
 impl OldStop {
     pub(super) fn run(self, supervisor: &mut Supervisor) -> io::Result<Ended> {
+        if let Some(tracer) = &mut supervisor.tracer {
+            tracer.begin_stop();
+        }
         supervisor.pass_stop_on();
         let deadline = Instant::now() + supervisor.grace() + self.extra_grace;
         let mut exits =
@@ -78,18 +85,22 @@ impl OldStop {
             };
             supervisor.sleep(Some(timeout.min(left)))?;
         }
-        let failure = exits.and_then(|exits| exits.failure).map(Ended::Failed);
-        Ok(failure.or(supervisor.status.map(Ended::OnRequest)).unwrap_or(Ended::Killed))
+        let verdict = exits.and_then(|exits| exits.verdict()).map(Ended::Judged);
+        Ok(verdict.or(supervisor.status.map(Ended::OnRequest)).unwrap_or(Ended::Killed))
     }
 }
 
 /// Watches the exits of this process's descendants during a stop.
+#[derive(Default)]
 struct ExitCheck {
+    names: BTreeMap<i32, String>,
     zombies: BTreeSet<i32>,
     /// The tracer tells a kill by the program from one by its machine.
     is_traced: bool,
     first_signal: Option<i32>,
     failure: Option<ExitStatus>,
+    /// Whether a process has ended by a kill, which these editions take for a save.
+    has_kill: bool,
 }
 
 impl ExitCheck {
@@ -97,10 +108,11 @@ impl ExitCheck {
     fn begin(is_traced: bool, first_signal: Option<i32>) -> Self {
         let descendants = descendants();
         let zombies = descendants.iter().copied().filter(|id| has_ended(*id)).collect();
+        let names = descendants.iter().map(|id| (*id, name_of(*id))).collect();
         if first_signal.is_none() {
             terminate_parents(&descendants);
         }
-        Self { zombies, is_traced, first_signal, failure: None }
+        Self { names, zombies, is_traced, first_signal, ..Self::default() }
     }
 
     /// Whether a process had ended before the stop.
@@ -111,26 +123,25 @@ impl ExitCheck {
     /// Takes the status of a process that this one has reaped.
     fn on_exit(&mut self, id: i32, status: ExitStatus) {
         let is_asked = self.first_signal.is_some() && signal_of(status) == self.first_signal;
-        if !self.zombies.remove(&id) && !is_asked && !is_clean(status, self.is_traced) {
+        if self.zombies.remove(&id) || is_asked || exits::is_clean(status, SIGTERM) {
+            return;
+        }
+        let name = self.names.remove(&id).unwrap_or_default();
+        print_line(&exits::failure_line(&name, status, self.first_signal.unwrap_or(SIGTERM)));
+        if self.is_traced && signal_of(status) == Some(SIGKILL) {
+            self.has_kill = true;
+        } else {
             self.failure.get_or_insert(status);
         }
     }
-}
 
-fn descendants() -> Vec<i32> {
-    process_tree(getpid().as_raw_pid()).split_off(1)
-}
-
-/// Shells and Java exit with 128 plus the signal's number.
-fn signal_of(status: ExitStatus) -> Option<i32> {
-    status.signal().or(status.code().map(|code| code - 128))
-}
-
-fn is_clean(status: ExitStatus, is_traced: bool) -> bool {
-    let signal = signal_of(status);
-    status.success()
-        || matches!(signal, Some(SIGINT | SIGTERM))
-        || is_traced && signal == Some(SIGKILL)
+    /// Returns how the stop has ended, unless it was clean.
+    fn verdict(&self) -> Option<Stopped> {
+        if self.failure.is_some() {
+            return Some(Stopped::Failed);
+        }
+        self.has_kill.then_some(Stopped::CutShort)
+    }
 }
 
 /// Ends the parents that the group's signal would end at once, such as shells. On a busy machine,
@@ -158,12 +169,6 @@ fn dies_of_sigterm(id: i32) -> bool {
         .all(|label| has_signal(&status, label, SIGTERM) == Some(false))
 }
 
-/// A process whose first thread has exited is shown as a zombie too, so its threads are counted.
-fn has_ended(id: i32) -> bool {
-    let column = |column| stat_word(&format!("/proc/{id}/stat"), column);
-    column(0).is_none_or(|state| state == "Z" && column(17).is_none_or(|threads| threads == "1"))
-}
-
 /// Sends `SIGTERM` to the children that have left this process's group, once no other child is
 /// left. So a database outlives its client. `signalled` holds those that got it before.
 fn terminate_daemons(signalled: &mut BTreeSet<i32>) {
@@ -181,41 +186,37 @@ fn terminate_daemons(signalled: &mut BTreeSet<i32>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::process::ExitStatusExt as _;
+
+    fn verdict(mut check: ExitCheck, status: i32) -> Option<Stopped> {
+        check.on_exit(7, ExitStatus::from_raw(status));
+        check.verdict()
+    }
 
     #[test]
-    fn only_the_endings_that_sigterm_asks_for_are_clean() {
-        let exit = |code: i32| ExitStatus::from_raw(code << 8);
-        for is_traced in [false, true] {
-            let clean = [exit(0), exit(130), exit(143), ExitStatus::from_raw(SIGTERM)];
-            assert_eq!(clean.map(|status| is_clean(status, is_traced)), [true; 4]);
-            let failed = [exit(1), exit(15), exit(139), ExitStatus::from_raw(libc::SIGABRT)];
-            assert_eq!(failed.map(|status| is_clean(status, is_traced)), [false; 4]);
-            let killed = [exit(137), ExitStatus::from_raw(SIGKILL)];
-            assert_eq!(killed.map(|status| is_clean(status, is_traced)), [is_traced; 2]);
+    fn a_kill_fails_only_the_stop_of_a_program_without_a_tracer() {
+        let check = |is_traced| ExitCheck { is_traced, ..ExitCheck::default() };
+        for status in [137 << 8, SIGKILL] {
+            assert_eq!(verdict(check(false), status), Some(Stopped::Failed));
+            assert_eq!(verdict(check(true), status), Some(Stopped::CutShort));
         }
+        assert_eq!(verdict(check(true), 1 << 8), Some(Stopped::Failed));
+        assert_eq!(verdict(check(true), SIGTERM), None);
     }
 
     #[test]
     fn an_end_by_the_own_signal_of_an_image_is_clean() {
-        for status in [libc::SIGQUIT, (128 + libc::SIGQUIT) << 8].map(ExitStatus::from_raw) {
-            let failures = [Some(libc::SIGQUIT), None].map(|first_signal| {
-                let mut check =
-                    ExitCheck { zombies: [].into(), is_traced: true, first_signal, failure: None };
-                check.on_exit(7, status);
-                check.failure
-            });
-            assert_eq!(failures, [None, Some(status)]);
+        let check = |first_signal| ExitCheck { first_signal, ..ExitCheck::default() };
+        for status in [libc::SIGQUIT, (128 + libc::SIGQUIT) << 8] {
+            assert_eq!(verdict(check(Some(libc::SIGQUIT)), status), None);
+            assert_eq!(verdict(check(None), status), Some(Stopped::Failed));
         }
     }
 
     #[test]
     fn an_earlier_zombie_is_no_failure() {
-        let mut check =
-            ExitCheck { zombies: [7].into(), is_traced: true, first_signal: None, failure: None };
-        let failed = ExitStatus::from_raw(1 << 8);
-        check.on_exit(7, failed);
-        assert_eq!(check.failure, None);
-        check.on_exit(8, failed);
-        assert_eq!(check.failure, Some(failed));
+        let check = |zombie| ExitCheck { zombies: [zombie].into(), ..ExitCheck::default() };
+        assert_eq!(verdict(check(7), 1 << 8), None);
+        assert_eq!(verdict(check(8), 1 << 8), Some(Stopped::Failed));
     }
 }

@@ -1,5 +1,7 @@
 //! Says whether a program that was asked to stop has saved its state.
 
+use std::process::ExitStatus;
+
 /// How a program has ended. Init exits with this number, and the guard writes it to the lock file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Stopped {
@@ -13,12 +15,19 @@ pub(crate) enum Stopped {
     Earlier = 11,
     /// Its machine has killed one of its processes.
     Lost = 12,
+    /// Before edition 4: it has killed one of its own processes, which may not have saved.
+    CutShort = 13,
 }
 
 impl Stopped {
+    /// Returns what init has reported with its exit.
+    pub(super) fn of_init(status: ExitStatus) -> Self {
+        status.code().map_or(Self::Lost, Self::from_number)
+    }
+
     /// Any other number counts as a kill.
     pub(crate) fn from_number(number: i32) -> Self {
-        let known = [Self::Clean, Self::Failed, Self::Earlier, Self::Lost];
+        let known = [Self::Clean, Self::Failed, Self::Earlier, Self::Lost, Self::CutShort];
         known.into_iter().find(|stopped| *stopped as i32 == number).unwrap_or(Self::Killed)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It starts no thread, because a process cannot do that after it has created a PID namespace.
 
-use super::old_stop::OldStop;
+use super::{old_stop::OldStop, ordered_stop, stop::Stopped};
 use crate::program::{
     descendants,
     messages::{GuardMessage, MESSAGE_BYTES, TracedProgram},
@@ -44,8 +44,8 @@ pub(crate) enum Ended {
     ByItself(ExitStatus),
     /// It and all its descendants exited within the grace period.
     OnRequest(ExitStatus),
-    /// Likewise, but one of them had this error.
-    Failed(ExitStatus),
+    /// The stop has its verdict.
+    Judged(Stopped),
     Killed,
 }
 
@@ -61,14 +61,24 @@ pub(crate) fn wait_for_tracer() -> io::Result<()> {
     }
 }
 
+/// How a supervised command is stopped.
+#[derive(Clone, Copy)]
+pub(crate) enum StopRules {
+    /// In order, beginning with this signal to the program's first process.
+    Ordered(i32),
+    /// The guard stops the program, and this process only waits for its end.
+    ByGuard,
+    Old(OldStop),
+}
+
 /// Runs a command, and then kills all its descendants. A traced one may have a clock file.
 pub(crate) fn supervise(
     command: Command,
-    stop: OldStop,
+    stop: StopRules,
     traced: Option<(TracedProgram, Option<File>)>,
 ) -> io::Result<Ended> {
     descendants::become_subreaper()?;
-    let ended = Supervisor::start(command, traced).and_then(|it| it.run(stop));
+    let ended = Supervisor::start(command, stop, traced).and_then(Supervisor::run);
     descendants::kill_all();
     ended
 }
@@ -76,7 +86,8 @@ pub(crate) fn supervise(
 pub(super) struct Supervisor {
     pub(super) child: Child,
     pub(super) status: Option<ExitStatus>,
-    tracer: Option<Tracer>,
+    pub(super) tracer: Option<Tracer>,
+    stop: StopRules,
     signals: SignalFd,
     grace_ms: u64,
     must_stop: bool,
@@ -89,6 +100,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     fn start(
         mut command: Command,
+        stop: StopRules,
         traced: Option<(TracedProgram, Option<File>)>,
     ) -> io::Result<Self> {
         ioctl_fionbio(stdin(), true)?;
@@ -108,6 +120,7 @@ impl Supervisor {
             child,
             status: None,
             tracer,
+            stop,
             signals,
             grace_ms: GRACE_MS,
             must_stop: false,
@@ -116,10 +129,13 @@ impl Supervisor {
         })
     }
 
-    fn run(mut self, stop: OldStop) -> io::Result<Ended> {
+    fn run(mut self) -> io::Result<Ended> {
         while !self.must_stop {
             let timeout = self.serve_children().filter(Duration::is_zero);
-            if let Some(status) = self.status {
+            // The guard closes the pipe before its first signal.
+            if let Some(status) = self.status
+                && !(self.must_stop && self.follows_guard())
+            {
                 return Ok(Ended::ByItself(status));
             }
             if !self.must_stop {
@@ -127,12 +143,33 @@ impl Supervisor {
             }
         }
         self.exits.clear();
-        stop.run(&mut self)
+        match self.stop {
+            StopRules::Ordered(signal) => ordered_stop::run(&mut self, signal).map(Ended::Judged),
+            StopRules::ByGuard => self.reap_all(),
+            StopRules::Old(stop) => stop.run(&mut self),
+        }
+    }
+
+    fn follows_guard(&self) -> bool {
+        matches!(self.stop, StopRules::ByGuard)
+    }
+
+    fn reap_all(mut self) -> io::Result<Ended> {
+        while let Some(timeout) = self.serve_children() {
+            self.exits.clear();
+            self.sleep(Some(timeout))?;
+        }
+        Ok(Ended::Judged(Stopped::Clean))
     }
 
     /// Returns how long the program may take to exit.
     pub(super) fn grace(&self) -> Duration {
         Duration::from_millis(self.grace_ms)
+    }
+
+    /// Whether the program has got more time than usual, because its files are kept.
+    pub(super) fn is_saving(&self) -> bool {
+        self.grace_ms > GRACE_MS
     }
 
     /// Tells a child that is init to stop the program.
@@ -185,7 +222,7 @@ impl Supervisor {
         };
         let [has_signal, has_input] = sources.map(|it| it.any() == Some(true));
         if has_signal && let Some(signal) = self.signals.read_signal()? {
-            self.must_stop |= signal.ssi_signo != SIGCHLD as u32;
+            self.must_stop |= signal.ssi_signo != SIGCHLD as u32 && !self.follows_guard();
         }
         self.is_busy &= !is_quiet;
         if has_input || is_quiet {

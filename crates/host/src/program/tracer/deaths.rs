@@ -15,7 +15,10 @@
 //!
 //! Older logs may hold such deaths. So before edition 3, none counts during a replay.
 
-use super::{Action, AfterCall, SystemCall, Thread};
+use super::{
+    Action, AfterCall, SystemCall, Thread,
+    kills::{self, Target},
+};
 use crate::program::{
     descendants::{ids_in, process_tree},
     parent_of,
@@ -27,61 +30,13 @@ use std::{
     fs,
 };
 
-/// The calls that can send a signal, and the position of that argument.
-pub(super) const SENDING_CALLS: [(libc::c_long, u8); 6] = [
-    (libc::SYS_kill, 1),
-    (libc::SYS_tkill, 1),
-    (libc::SYS_tgkill, 2),
-    (libc::SYS_rt_sigqueueinfo, 1),
-    (libc::SYS_rt_tgsigqueueinfo, 2),
-    (libc::SYS_pidfd_send_signal, 1),
-];
-
-/// The processes that a call kills.
-#[derive(Clone, Copy)]
-enum Target {
-    /// Those with a thread that has this id, in the status line with this label. The line has one
-    /// id for each level of namespaces.
-    Id {
-        label: &'static str,
-        level: usize,
-        id: i32,
-    },
-    All,
-}
-
-impl Target {
-    fn of(call: &SystemCall) -> Option<Self> {
-        let (sender, first) = (call.thread, call.arguments[0] as i32);
-        let groups = sender.numbers_in("status", "NSpgid:");
-        let level = groups.len().checked_sub(1)?;
-        Some(match (call.number, first) {
-            // The flags can name the whole group.
-            (libc::SYS_pidfd_send_signal, _) if call.arguments[3] as u32 != 0 => Self::All,
-            (libc::SYS_pidfd_send_signal, _) => {
-                let id = sender.number_in(format_args!("fdinfo/{first}"), "Pid:")?;
-                Self::Id { label: "NSpid:", level: 0, id }
-            }
-            (_, -1) => Self::All,
-            (_, 0) => Self::Id { label: "NSpgid:", level, id: groups[level] },
-            (_, ..0) => Self::Id { label: "NSpgid:", level, id: first.wrapping_neg() },
-            (_, id) => Self::Id { label: "NSpid:", level, id },
-        })
-    }
-
-    fn includes(self, thread: Thread) -> bool {
-        let Self::Id { label, level, id } = self else { return true };
-        thread.numbers_in("status", label).get(level) == Some(&id)
-    }
-}
-
 pub(super) struct Deaths {
     init: Thread,
     edition: u8,
     /// Whether the program executes requests for the first time.
     pub(super) is_live: bool,
     /// Whether the whole program is ending.
-    is_over: bool,
+    pub(super) is_over: bool,
     /// The threads that the program has killed.
     killed: BTreeSet<Thread>,
     /// The threads whose call to kill is in progress.
@@ -97,15 +52,17 @@ impl Deaths {
         Self { init, edition, is_live: false, is_over: false, killed, sending, dependents }
     }
 
-    /// The filter stops at these calls only for `SIGKILL`.
+    /// The filter stops at that `prctl` only for `SIGKILL`.
     pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
         if call.number == libc::SYS_prctl && call.arguments[0] as i32 == libc::PR_SET_PDEATHSIG {
             let process = call.thread.process()?;
             self.dependents.insert(process, parent_of(process.0.as_raw())?);
             return None;
         }
-        SENDING_CALLS.iter().find(|(number, _)| *number == call.number)?;
-        let target = Target::of(call).unwrap_or(Target::All);
+        if kills::signal_of(call)? != SIGKILL {
+            return None;
+        }
+        let target = Target::of(call);
         self.sending.insert(call.thread, target);
         self.mark(target);
         Some(Action::Finish(AfterCall::Kill))

@@ -1,12 +1,14 @@
 //! The seccomp filter that stops a thread at the calls that the tracer handles.
 
 use super::{
+    TracedProgram,
     clock::WALL_CLOCKS,
-    deaths::SENDING_CALLS,
     devices::{self, RANDOM, UUID},
+    kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
+    stopping::STOP_SIGNALS,
 };
-use crate::program::preload;
+use crate::program::{preload, rules::edition::Behaviour};
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction,
     SeccompCmpArgLen::{Dword, Qword},
@@ -40,14 +42,15 @@ const ALWAYS: [libc::c_long; 14] = [
 
 /// Makes this traced process and its descendants stop at those calls. Returns the descriptors of
 /// the random devices, which they have to inherit.
-pub(in crate::program) fn install(edition: u8) -> io::Result<Vec<OwnedFd>> {
-    let devices = devices::open(edition)?;
-    let filter = compile(edition).map_err(io::Error::other)?;
+pub(in crate::program) fn install(program: &TracedProgram) -> io::Result<Vec<OwnedFd>> {
+    let devices = devices::open(program.edition)?;
+    let filter = compile(program).map_err(io::Error::other)?;
     seccompiler::apply_filter(&filter).map_err(io::Error::other)?;
     Ok(devices)
 }
 
-fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
+fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
+    let TracedProgram { edition, behaviour, .. } = *program;
     let first_is = |value: &i32| {
         SeccompRule::new(vec![SeccompCondition::new(0, Dword, Eq, value.cast_unsigned().into())?])
     };
@@ -58,8 +61,16 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
     for call in [libc::SYS_read, libc::SYS_readv, libc::SYS_pread64, libc::SYS_close] {
         rules.insert(call, vec![first_is(&RANDOM)?]);
     }
-    rules.insert(libc::SYS_open, vec![SeccompRule::new(vec![only_reads_file(1)?])?]);
-    rules.insert(libc::SYS_openat, vec![SeccompRule::new(vec![only_reads_file(2)?])?]);
+    for (call, position) in [(libc::SYS_open, 1), (libc::SYS_openat, 2)] {
+        let cases = watched_opens(position, behaviour)?.into_iter();
+        rules.insert(
+            call,
+            cases.map(|case| SeccompRule::new(vec![case])).collect::<Result<_, _>>()?,
+        );
+    }
+    if behaviour.finds_keepers {
+        rules.extend([libc::SYS_creat, libc::SYS_openat2].map(|call| (call, Vec::new())));
+    }
     let wall_clock = libc::FUTEX_CLOCK_REALTIME.cast_unsigned().into();
     let has_deadline = vec![
         SeccompCondition::new(1, Dword, MaskedEq(wall_clock), wall_clock)?,
@@ -67,7 +78,10 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
     ];
     rules.insert(libc::SYS_futex, vec![SeccompRule::new(has_deadline)?]);
     for (call, position) in SENDING_CALLS {
-        stop_at(&mut rules, call, &[(position, libc::SIGKILL)])?;
+        let further = if behaviour.ends_in_order { &STOP_SIGNALS[..] } else { &[] };
+        for signal in [&[libc::SIGKILL], further].concat() {
+            stop_at(&mut rules, call, &[(position, signal)])?;
+        }
     }
     stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_PDEATHSIG), (1, libc::SIGKILL)])?;
     if edition > 0 {
@@ -79,7 +93,7 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
         }
     }
     if edition >= preload::EDITION_MIN {
-        pass_direct_calls(&mut rules)?;
+        pass_direct_calls(&mut rules, behaviour)?;
         rules.insert(libc::SYS_seccomp, Vec::new());
         stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_SECCOMP)])?;
     }
@@ -87,24 +101,36 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
 }
 
-/// Returns the condition on the flags at this position under which the tracer cares for an `open`.
-fn only_reads_file(position: u8) -> Result<SeccompCondition, BackendError> {
+/// Returns the cases in which the tracer cares for an `open` with its flags at this position.
+fn watched_opens(
+    position: u8,
+    behaviour: Behaviour,
+) -> Result<Vec<SeccompCondition>, BackendError> {
     let flags = (libc::O_ACCMODE | libc::O_DIRECTORY).cast_unsigned().into();
-    SeccompCondition::new(position, Dword, MaskedEq(flags), 0)
+    let writes = if behaviour.finds_keepers { &[libc::O_WRONLY, libc::O_RDWR][..] } else { &[] };
+    let has_mode = |mode: i32| {
+        SeccompCondition::new(position, Dword, MaskedEq(flags), mode.cast_unsigned().into())
+    };
+    [&[libc::O_RDONLY], writes].concat().into_iter().map(has_mode).collect()
 }
 
 /// Lets the library's calls stop only if their first argument lies below or above its mark.
-fn pass_direct_calls(rules: &mut Rules) -> Result<(), BackendError> {
-    let (lowest, highest) = (DIRECT << 32, DIRECT << 32 | u64::from(u32::MAX));
+fn pass_direct_calls(rules: &mut Rules, behaviour: Behaviour) -> Result<(), BackendError> {
+    let lowest = DIRECT << 32;
+    let highest = lowest | u64::from(u32::MAX);
     for call in DIRECT_CALLS {
-        let rule = |(comparison, bound)| {
-            let mut conditions = vec![SeccompCondition::new(0, Qword, comparison, bound)?];
-            if call == libc::SYS_openat {
-                conditions.push(only_reads_file(2)?);
+        let mut stopping = Vec::new();
+        for (comparison, bound) in [(Lt, lowest), (Gt, highest)] {
+            let unmarked = SeccompCondition::new(0, Qword, comparison, bound)?;
+            if call != libc::SYS_openat {
+                stopping.push(SeccompRule::new(vec![unmarked])?);
+                continue;
             }
-            SeccompRule::new(conditions)
-        };
-        rules.insert(call, vec![rule((Lt, lowest))?, rule((Gt, highest))?]);
+            for case in watched_opens(2, behaviour)? {
+                stopping.push(SeccompRule::new(vec![unmarked.clone(), case])?);
+            }
+        }
+        rules.insert(call, stopping);
     }
     Ok(())
 }

@@ -68,14 +68,14 @@ pub(super) struct Network {
 
 /// The inode numbers of the newest sockets of one kind.
 #[derive(Default)]
-struct Sockets(VecDeque<u64>);
+pub(super) struct Sockets(VecDeque<u64>);
 
 impl Sockets {
     fn inode(thread: Thread, socket: u64) -> Option<u64> {
         thread.descriptor(socket).metadata().ok().map(|it| it.ino())
     }
 
-    fn set(&mut self, thread: Thread, socket: u64, is_member: bool) {
+    pub(super) fn set(&mut self, thread: Thread, socket: u64, is_member: bool) {
         let Some(inode) = Self::inode(thread, socket) else { return };
         match is_member {
             true => self.0.push_front(inode),
@@ -84,7 +84,7 @@ impl Sockets {
         self.0.truncate(SOCKETS_MAX);
     }
 
-    fn has(&self, thread: Thread, socket: u64) -> bool {
+    pub(super) fn has(&self, thread: Thread, socket: u64) -> bool {
         Self::inode(thread, socket).is_some_and(|it| self.0.contains(&it))
     }
 }

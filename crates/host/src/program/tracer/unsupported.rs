@@ -1,6 +1,9 @@
 //! Stands in for the tracer on processors where no safe call can skip a system call.
 
-use super::messages::{GuardMessage, TracedProgram};
+use super::{
+    exits::RunningProcess,
+    messages::{GuardMessage, TracedProgram},
+};
 use std::{io, os::fd::OwnedFd, process::Command};
 
 pub(super) enum Tracer {}
@@ -17,9 +20,21 @@ impl Tracer {
     pub(super) fn on_message(&mut self, _message: GuardMessage) {}
 
     pub(super) fn on_change(&mut self, _thread: i32, _status: i32) {}
+
+    pub(super) fn begin_stop(&mut self) -> Option<i32> {
+        match *self {}
+    }
+
+    pub(super) fn processes(&mut self) -> Vec<RunningProcess> {
+        match *self {}
+    }
+
+    pub(super) fn has_stop_failed(&self) -> bool {
+        match *self {}
+    }
 }
 
-pub(super) fn install(_edition: u8) -> io::Result<Vec<OwnedFd>> {
+pub(super) fn install(_program: &TracedProgram) -> io::Result<Vec<OwnedFd>> {
     unsupported()
 }
 

@@ -24,7 +24,8 @@ use super::{
     root::{Lookup as _, USER_FILE_BYTES_MAX},
 };
 use crate::program::{
-    FilesError, Image, ImageConfig, ImageRules, Preamble, descendants::has_signal,
+    FilesError, Image, ImageConfig, ImageRules, Preamble, descendants::has_signal, files::ROOTS,
+    rules::mechanism::AGREED_HOME,
 };
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,14 @@ pub(crate) struct ImageCommand {
 pub(crate) struct ImageFolders {
     pub(crate) working: PathBuf,
     pub(crate) volumes: Vec<Volume>,
+}
+
+impl ImageFolders {
+    /// Returns the paths at which the program sees its state.
+    pub(crate) fn of_state(&self) -> Vec<PathBuf> {
+        let volumes = self.volumes.iter().map(|volume| Path::new("/").join(&volume.target));
+        volumes.chain(ROOTS.map(|root| Path::new(AGREED_HOME).join(root))).collect()
+    }
 }
 
 /// How a stored image starts.

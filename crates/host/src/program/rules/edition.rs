@@ -1,0 +1,25 @@
+//! Names what edition 4 has changed. No other code compares an edition with that number.
+//!
+//! `docs/internals/formats.md` defines each change. Logs replay through all of them.
+
+use super::preamble::Preamble;
+use serde::{Deserialize, Serialize};
+
+/// How a version's program is treated. The default is that of the older editions.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Behaviour {
+    /// Whether its first process gets the stop signal alone, and its keepers decide on the stop.
+    pub(crate) ends_in_order: bool,
+    /// Whether the crash of one of its servers ends it.
+    pub(crate) ends_with_servers: bool,
+    /// Whether only those processes are keepers that can hold data.
+    pub(crate) finds_keepers: bool,
+}
+
+impl Behaviour {
+    pub(crate) fn of(rules: &Preamble) -> Self {
+        let is_new = rules.edition >= 4;
+        let is_container = is_new && rules.image.is_some();
+        Self { ends_in_order: is_new, ends_with_servers: is_new, finds_keepers: is_container }
+    }
+}

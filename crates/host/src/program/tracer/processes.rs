@@ -1,0 +1,155 @@
+//! Follows a program's processes from their forks to their ends.
+//!
+//! Its parts decide what an end means: `deaths` for kills by the machine, `crashes` for servers,
+//! and `stopping` during a stop.
+
+use super::{
+    Action, SystemCall, Thread, TracedProgram, crashes::Crashes, deaths::Deaths, family::Family,
+    keepers::Keepers, signals::Signals, stopping::Stopping,
+};
+use crate::program::{
+    descendants::{kill_tree, name_of},
+    exits::RunningProcess,
+    notices::print_line,
+};
+use nix::unistd::Pid;
+use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
+
+pub(super) struct Processes {
+    init: i32,
+    stop_signal: i32,
+    judges_stop: bool,
+    pub(super) family: Family,
+    pub(super) keepers: Keepers,
+    pub(super) deaths: Deaths,
+    pub(super) crashes: Crashes,
+    signals: Signals,
+    stopping: Option<Stopping>,
+}
+
+impl Processes {
+    pub(super) fn new(init: i32, program: &TracedProgram) -> Self {
+        Self {
+            init,
+            stop_signal: program.stop_signal,
+            judges_stop: program.behaviour.ends_in_order,
+            family: Family::default(),
+            keepers: Keepers::new(program),
+            deaths: Deaths::new(init, program.edition),
+            crashes: Crashes::new(program.behaviour.ends_with_servers),
+            signals: Signals::default(),
+            stopping: None,
+        }
+    }
+
+    /// Adds a thread that may be a new process. If it is one, returns its parent.
+    pub(super) fn add(&mut self, thread: Thread) -> Option<i32> {
+        let parent = self.family.add(thread)?;
+        self.keepers.on_new_process(thread.0.as_raw(), &mut self.family);
+        Some(parent)
+    }
+
+    /// Looks at a call of the program or of init.
+    pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
+        if call.thread.0.as_raw() == self.init {
+            return self.deaths.handle(call);
+        }
+        if let Some(stopping) = &mut self.stopping {
+            stopping.on_call(call, &mut self.family);
+        }
+        self.deaths.handle(call).or_else(|| self.keepers.handle(call, &mut self.family))
+    }
+
+    /// Returns the signal that a thread gets instead of this one, or 0.
+    pub(super) fn on_signal(&mut self, thread: Thread, signal: i32) -> i32 {
+        self.signals.on_signal(thread, signal, &mut self.family)
+    }
+
+    /// Takes the status of a thread that is about to end. Its files are still open.
+    pub(super) fn before_exit(&mut self, thread: Thread, status: ExitStatus) {
+        if !status.success() {
+            self.family.note_name(thread);
+        }
+        if let Some(stopping) = &mut self.stopping
+            && let Some(process) = self.family.process_of(thread)
+        {
+            stopping.before_exit(process);
+            if !status.success() {
+                self.keepers.search(thread, &mut self.family);
+            }
+        }
+        self.check_loss(thread, status);
+    }
+
+    /// Takes the status of a thread that has ended.
+    pub(super) fn after_exit(&mut self, thread: Thread, status: ExitStatus) {
+        // A thread that is killed during another stop may skip the one before its exit.
+        self.check_loss(thread, status);
+        self.deaths.forget(thread);
+        self.signals.forget(thread);
+        if let Some(member) = self.family.remove(thread)
+            && let Some(stopping) = &mut self.stopping
+        {
+            if !self.deaths.is_over {
+                stopping.warn_of_kill(&member, status);
+            }
+            stopping.on_end(thread.0.as_raw(), &member, status);
+        }
+    }
+
+    /// Ends the whole program, if its machine has killed this thread, or a server has crashed.
+    fn check_loss(&mut self, thread: Thread, status: ExitStatus) {
+        if let Some(signal) = self.deaths.on_exit(thread, status.into_raw()) {
+            let name = name_of(thread.process().unwrap_or(thread).0.as_raw());
+            return self.end_all(&format!(
+                "(the machine ended the process {name:?} with signal {signal}; check its memory and disk)"
+            ));
+        }
+        // The end of the first process is the program's in any case.
+        if !status.success()
+            && !self.deaths.is_over
+            && self.family.process_of(thread) != self.family.first
+            && let Some(member) = self.family.member_of(thread)
+            && self.crashes.on_exit(member, status)
+        {
+            let name = member.name.clone();
+            self.end_all(&format!(
+                "(the server {name:?} ended with {status}, and may have lost data; `keep_killed` \
+                 would accept that)"
+            ));
+        }
+    }
+
+    fn end_all(&mut self, reason: &str) {
+        self.deaths.is_over = true;
+        kill_tree(self.init);
+        print_line(reason);
+    }
+
+    /// Notes that a stop begins. Returns the first process, unless it has ended.
+    pub(super) fn begin_stop(&mut self) -> Option<i32> {
+        self.crashes.on_stop();
+        self.stopping = Some(Stopping::new(self.stop_signal, self.judges_stop));
+        self.family.first.filter(|first| self.family.members.contains_key(first))
+    }
+
+    /// Returns the processes that still run during a stop.
+    pub(super) fn running(&mut self) -> Vec<RunningProcess> {
+        let Some(stopping) = &mut self.stopping else { return Vec::new() };
+        for process in Vec::from_iter(self.family.members.keys().copied()) {
+            if stopping.searched.insert(process) {
+                self.keepers.search(Thread(Pid::from_raw(process)), &mut self.family);
+            }
+        }
+        let members = self.family.members.iter();
+        Vec::from_iter(members.map(|(id, member)| RunningProcess {
+            id: *id,
+            is_keeper: member.is_keeper,
+            is_signalled: stopping.signalled.contains(id),
+        }))
+    }
+
+    pub(super) fn has_stop_failed(&self) -> bool {
+        self.stopping.as_ref().is_some_and(|stopping| stopping.has_failed)
+    }
+}

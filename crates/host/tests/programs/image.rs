@@ -1,0 +1,74 @@
+//! Builds small images from this machine's tools, and from the C programs beside this file.
+
+use crate::{
+    site::Site,
+    traced::{compile, rules_with},
+};
+use quorate_host::program::{Image, ImageRules, Mechanism, Preamble, ProgramPlan};
+use quorate_proof::sha256;
+use serde_json::{Value, json};
+use std::{fs, path::Path, process::Command};
+
+/// Copies the tools with their libraries into the folder `root`.
+const FILL: &str = r#"mkdir -p root/bin root/etc root/data; install start root
+    tools=$(for name in sh cat mv sleep; do which $name; done; find shop -type f -perm -100)
+    cp $tools root/bin; cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root"#;
+
+pub(crate) struct TestImage {
+    pub(crate) site: Site,
+    pub(crate) rules: Preamble,
+    pub(crate) config: Value,
+}
+
+impl TestImage {
+    /// Begins an image with the volume `/data`, whose entrypoint is this script.
+    pub(crate) fn new(script: &str, programs: &[&str]) -> Option<Self> {
+        let rules = rules_with(&Mechanism::DEFAULT)?;
+        let site = Site::with_common_secret();
+        programs.iter().for_each(|name| compile(&site, name));
+        fs::write(site.path("start"), format!("#!/bin/sh\n{script}\n")).unwrap();
+        let config = json!({
+            "Entrypoint": ["/start"], "ExposedPorts": { "80/tcp": {} }, "Volumes": { "/data": {} },
+            "WorkingDir": "/data",
+        });
+        let image = Self { site, rules, config };
+        image.shell(FILL);
+        Some(image)
+    }
+
+    /// Runs a script beside the folder `root`.
+    pub(crate) fn shell(&self, script: &str) {
+        let status =
+            Command::new("sh").args(["-ec", script]).current_dir(self.site.path("")).status();
+        assert!(status.unwrap().success(), "{script}");
+    }
+
+    pub(crate) fn plan(&self) -> ProgramPlan {
+        self.shell("mkdir -p saved empty; tar -C root --owner=0 --group=0 -cf saved/layer.tar .");
+        let saved = self.site.path("saved");
+        let layer = format!("sha256:{}", sha256(&fs::read(saved.join("layer.tar")).unwrap()));
+        let config = json!({
+            "os": "linux", "architecture": "amd64", "config": self.config,
+            "rootfs": { "diff_ids": [layer] },
+        });
+        let listing = json!([{ "Config": "config.json", "Layers": ["layer.tar"] }]);
+        fs::write(saved.join("config.json"), config.to_string()).unwrap();
+        fs::write(saved.join("manifest.json"), listing.to_string()).unwrap();
+        self.plan_of(&saved)
+    }
+
+    fn plan_of(&self, saved: &Path) -> ProgramPlan {
+        let image = Image::read(saved).unwrap();
+        let rules = Preamble {
+            root: Some(image.archive.id.hash().to_string()),
+            image: Some(ImageRules::asked(&image.config, None, &[]).unwrap()),
+            ..self.rules.clone()
+        };
+        ProgramPlan {
+            command: rules.join(&image.line(None).unwrap()),
+            root: Some(saved.to_owned()),
+            files: Some(self.site.path("empty")),
+            ..self.site.plan()
+        }
+    }
+}
