@@ -36,6 +36,9 @@ _Static_assert(sizeof(struct wide) == 256 && sizeof(struct narrow) == 144, "the 
 struct receipt {
     uint64_t generation, real_inode, inode;
     struct time born;
+    /* The owner that this process sees. With 0 changes, the program has no users. */
+    uint32_t user, group;
+    uint64_t user_changes;
 };
 
 /* The path counts, because the tracer decides by its text whether a file is the program's own. */
@@ -74,7 +77,8 @@ static int recall(const struct key *key, struct receipt *receipt) {
     int is_known = is_same(&files[slot_of(key)].key, key);
     *receipt = files[slot_of(key)].receipt;
     unlock();
-    return is_known && receipt->generation == notes()->generation;
+    return is_known && receipt->generation == notes()->generation &&
+           receipt->user_changes == notes()->user_changes;
 }
 
 static void remember(const struct key *key, const struct receipt *receipt) {
@@ -160,6 +164,7 @@ static int agree(const struct request *request, const struct receipt *receipt, s
     file->accessed = file->changed = file->modified;
     file->born = receipt->born;
     file->inode = receipt->inode;
+    if (receipt->user_changes) file->user = receipt->user, file->group = receipt->group;
     file->device = (uint64_t)DEVICE << 32;
     if ((file->mode & TYPE) == FOLDER) file->size = FOLDER_BYTES;
     file->blocks = (file->size + 4095) / 4096 * 8;

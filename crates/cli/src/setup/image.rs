@@ -20,6 +20,10 @@ pub(crate) struct ImageArguments {
     #[arg(long, value_name = "PORT", requires = "image")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     service_port: Option<u16>,
+    /// The user as which the image starts, as for `docker run`. `none` returns to the image's own
+    /// [default: that one; `deploy` keeps a named one]
+    #[arg(long, value_name = "USER[:GROUP]", requires = "image")]
+    user: Option<String>,
     /// Reading an image takes seconds, so it is done once.
     #[arg(skip)]
     read: OnceLock<Result<Image, FilesError>>,
@@ -44,7 +48,7 @@ impl ImageArguments {
         let image = self.read.get_or_init(|| Image::read(path)).as_ref();
         let image = image.map_err(|error| refusal(error.clone()))?;
         let rules = ImageRules::asked(&image.config, self.service_port, &self.volume);
-        Ok(Some((image, rules.map_err(options_refusal)?)))
+        Ok(Some((image, ImageRules { user: self.user.clone(), ..rules.map_err(options_refusal)? })))
     }
 
     /// Returns the image of a first version, which may have no volume.
@@ -61,10 +65,11 @@ impl ImageArguments {
     }
 
     /// Returns the options besides `--image`, and whether each differs from a first version's.
-    pub(super) fn compare(&self, first: &ImageRules) -> Result<[(&'static str, bool); 2], Failure> {
-        let volumes = self.spec(None)?.map(|spec| spec.rules.volumes).unwrap_or_default();
+    pub(super) fn compare(&self, first: &ImageRules) -> Result<[(&'static str, bool); 3], Failure> {
+        let asked = self.spec(None)?.map(|spec| spec.rules).unwrap_or_default();
         Ok([
-            ("--volume", !self.volume.is_empty() && volumes != first.volumes),
+            ("--volume", !self.volume.is_empty() && asked.volumes != first.volumes),
+            ("--user", self.user.is_some() && asked.user != first.user),
             ("--service-port", self.service_port.is_some() && self.service_port != first.port),
         ])
     }

@@ -58,7 +58,8 @@ pub struct InstanceTable {
     /// The folder that is copied into the empty working folder at each start.
     pub files: Option<PathBuf>,
     /// The archive with the first version's root file system. `agree` has its hash, as `root-HASH`.
-    /// For an image, that is its ID, beside `image`, `volume-PATH` and `service-port-N`.
+    /// For an image, that is its ID, beside `image`, `volume-PATH`, `service-port-N` and
+    /// `user-NAME`.
     pub root: Option<PathBuf>,
     /// The file with the first version's variables. `agree` has their hash, as `env-file-HASH`.
     pub env_file: Option<PathBuf>,

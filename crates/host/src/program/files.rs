@@ -29,7 +29,8 @@ pub(crate) use local::{has_pid_name, is_cache, is_local_name, is_pid_file, may_b
 
 use quorate_system::files::{ignore_not_found, short};
 use rustix::fs::{
-    AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, ioctl_ficlone, utimensat,
+    AtFlags, CWD, FlockOperation, Mode, Timespec, Timestamps, flock, ioctl_ficlone, mkfifoat,
+    utimensat,
 };
 use std::{
     fs::{self, File, Metadata, Permissions},
@@ -408,6 +409,11 @@ fn copy_link(from: &Path, path: &Path, copy: &Path) -> io::Result<()> {
 /// time in the compiled file.
 pub(super) fn is_python(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "py")
+}
+
+/// Creates a named pipe that only its owner may use.
+pub(super) fn make_pipe(path: &Path) -> io::Result<()> {
+    Ok(mkfifoat(CWD, &*short(path)?, Mode::RUSR | Mode::WUSR)?)
 }
 
 /// Sets a file's modification time, from which servers derive its `ETag`.

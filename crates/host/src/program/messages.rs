@@ -1,6 +1,6 @@
 //! What a replica tells the guard and the tracer.
 
-use super::rules::edition::Behaviour;
+use super::rules::{edition::Behaviour, user::ImageUser};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,9 @@ pub(crate) struct TracedProgram {
     pub(crate) stop_signal: i32,
     /// For an image, the folders of its state, as it sees them.
     pub(crate) state_folders: Vec<PathBuf>,
+    /// For an image with users, that of its first process, and the file with its owners.
+    pub(crate) user: ImageUser,
+    pub(crate) owners: PathBuf,
 }
 
 /// A message on the pipe to the guard or to init.

@@ -34,7 +34,7 @@ use output::ProgramOutput;
 use quorate_client::Endpoint;
 use quorate_system::Child;
 use quorate_types::{Digest, UnixMillis};
-use std::{io, time::Duration};
+use std::{io, path::absolute, time::Duration};
 use tokio::{
     process::Command,
     time::{Instant, sleep, timeout},
@@ -133,6 +133,8 @@ impl ProgramPlan {
             edits_go: rules.has(Mechanism::Go),
             stop_signal: image.map_or(libc::SIGTERM, |image| image.command.stop_signal),
             state_folders: image.map(|image| image.folders.of_state()).unwrap_or_default(),
+            user: image.map(|image| image.user.clone()).unwrap_or_default(),
+            owners: image.and_then(|image| absolute(&image.owners).ok()).unwrap_or_default(),
             ..TracedProgram::default()
         }
     }

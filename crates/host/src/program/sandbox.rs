@@ -41,12 +41,12 @@ mod supervisor;
 use super::{
     Author, Mechanism, ProgramPlan, SandboxExceptions, files,
     port::ProgramPorts,
-    rules::mechanism::AGREED_HOME,
+    rules::{edition::Behaviour, mechanism::AGREED_HOME},
     versions::{ProgramVersions, image::ImageFolders},
 };
 use access::AccessList;
 pub use access::POSTGRES_SOCKETS;
-use filter::Fallbacks;
+use filter::{Fallbacks, UserCalls};
 pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
 pub use rules::port_range;
@@ -107,6 +107,7 @@ pub(super) struct Sandbox {
     /// Whether the program gets the same process ids, host name and paths as all other instances.
     is_equal: bool,
     edition: u8,
+    behaviour: Behaviour,
 }
 
 /// Returns the paths at which a program sees the folders that it writes to, each with a name.
@@ -166,12 +167,13 @@ impl Sandbox {
     fn with_paths(plan: &ProgramPlan) -> io::Result<Self> {
         let root = plan
             .rules()
-            .root_hash()
-            .map(|root| ProgramVersions::beside(&plan.home).roots().folder(&root));
+            .unpacked_root()
+            .map(|root| ProgramVersions::beside(&plan.home).roots().files(root));
         let linked = plan.secret_folders.link_targets(&plan.home)?;
         Ok(Self {
             is_equal: plan.rules().has(Mechanism::Namespaces),
             edition: plan.rules().edition,
+            behaviour: Behaviour::of(&plan.rules()),
             home: absolute(&plan.home)?,
             files: plan.files.as_ref().map(absolute).transpose()?,
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
@@ -215,7 +217,7 @@ impl Sandbox {
     pub(super) fn enter(&self, line: &str) -> io::Result<()> {
         let mut access = AccessList::of(self, line, |name| env::var_os(name))?;
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
-        let compile = || filter::compile(fallbacks, self.edition, self.image.is_some());
+        let compile = || filter::compile(fallbacks, self.edition, self.user_calls());
         let filters = self.kernel.seccomp.then(compile).transpose()?;
         if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
             mounts::name_host()?;
@@ -230,7 +232,24 @@ impl Sandbox {
             env::set_current_dir(files::work(alias.unwrap_or(&self.home)))?;
         }
         rules::apply(self, &access).map_err(io::Error::other)?;
+        // A filter may let `capset` succeed without effect, so this comes first.
+        self.drop_capabilities()?;
         filters.iter().flatten().try_for_each(filter::apply)?;
+        // This process holds files from outside, which the program must not reach through `/proc`.
+        Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+    }
+
+    fn user_calls(&self) -> UserCalls {
+        if self.behaviour.has_users {
+            UserCalls::Traced
+        } else if self.image.is_some() {
+            UserCalls::Ignored
+        } else {
+            UserCalls::Real
+        }
+    }
+
+    fn drop_capabilities(&self) -> io::Result<()> {
         // Otherwise each `exec` of a superuser would count as gaining capabilities, and randomise
         // addresses again. Other users may not do this, and need not.
         for capability in (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit)) {
@@ -238,14 +257,16 @@ impl Sandbox {
                 let _ = remove_capability_from_bounding_set(capability);
             }
         }
+        // An image's root may write a file of any mode. In its user namespace, that covers all
+        // files of the replica's user, so only mounts and Landlock protect those. Every other
+        // ambient capability ends, because it is no longer inheritable.
+        let is_root = self.behaviour.has_users && self.maps_user();
         let held = capabilities(None)?;
         let kept = CapabilitySets {
             effective: held.effective & CAPABILITIES,
             permitted: held.permitted & CAPABILITIES,
-            inheritable: CapabilitySet::empty(),
+            inheritable: if is_root { overlay::CAPABILITY } else { CapabilitySet::empty() },
         };
-        set_capabilities(None, kept)?;
-        // This process holds files from outside, which the program must not reach through `/proc`.
-        Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+        Ok(set_capabilities(None, kept)?)
     }
 }

@@ -19,6 +19,7 @@
 //! | `deaths`, `crashes` | notice that the machine has killed a process, or a server has crashed |
 //! | `stopping` | judges the exits during a stop |
 //! | `kills`, `signals` | read the calls that send signals, and give each to the right thread |
+//! | `users`, `credentials`, `privileges` | give an image its users, and root's rights |
 //! | `opened` | reports which files of the machine the program uses |
 //! | `network` | translates ports, and ties listeners to the loopback device |
 //! | `attributes`, `identities` | give files equal times, inode numbers and order, and hide holes |
@@ -26,6 +27,7 @@
 mod attributes;
 mod clock;
 mod crashes;
+mod credentials;
 mod deaths;
 mod devices;
 mod family;
@@ -37,11 +39,13 @@ mod kills;
 mod library;
 mod network;
 mod opened;
+mod privileges;
 mod processes;
 mod randomness;
 mod signals;
 mod stopping;
 mod thread;
+mod users;
 mod vdso;
 
 pub(super) use filter::install;
@@ -50,8 +54,12 @@ pub(super) use go::is_go;
 use super::{
     exits::RunningProcess,
     messages::{GuardMessage, TracedProgram},
+    versions::root::ImageOwners,
 };
-use attributes::{Attributes, PendingStat};
+use attributes::{
+    Attributes, PendingStat,
+    owners::{Answer, Viewer},
+};
 use clock::{Clock, PendingWait};
 use devices::Devices;
 use go::GoEditor;
@@ -67,7 +75,10 @@ use processes::Processes;
 use quorate_system::ptrace::{Resume, listen, resume};
 use quorate_types::{Digest, UnixMillis};
 use randomness::Streams;
-use rustix::process::{WaitOptions, wait};
+use rustix::{
+    io::Errno,
+    process::{WaitOptions, wait},
+};
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -76,6 +87,7 @@ use std::{
     process::{Command, ExitStatus, Stdio},
 };
 use thread::Thread;
+use users::Users;
 
 /// The stop signal at the end of a system call.
 const CALL_END: i32 = SIGTRAP | 0x80;
@@ -99,6 +111,12 @@ enum Action {
     SeekTo(u64),
 }
 
+impl Action {
+    fn fail(error: Errno) -> Self {
+        Self::Return(i64::from(-error.raw_os_error()).cast_unsigned())
+    }
+}
+
 enum AfterCall {
     /// Puts back an argument that the tracer changed.
     Restore(u64, Vec<u8>),
@@ -113,6 +131,13 @@ enum AfterCall {
     /// Looks at a file that may have been opened for writing.
     Opened,
     Stat(PendingStat),
+    /// Changes only the owner in the answer.
+    Owner(Answer, Viewer),
+    /// Changes the ids of a socket's peer.
+    Peer {
+        address: u64,
+        length_at: u64,
+    },
     /// Sorts the folder entries that are returned here.
     Listing(u64),
 }
@@ -126,6 +151,8 @@ pub(super) struct Tracer {
     streams: Streams,
     devices: Devices,
     processes: Processes,
+    /// `None` unless the program is an image with users.
+    users: Option<Users>,
     network: Network,
     attributes: Attributes,
     go: Option<GoEditor>,
@@ -150,8 +177,13 @@ impl Tracer {
         ptrace::seize(Pid::from_raw(init), options)
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
         let library = clock_file.as_ref().and_then(|file| Library::new(&program, file));
+        let has_users = program.behaviour.has_users;
+        let owners = has_users.then(|| ImageOwners::read(&program.owners)).transpose();
+        let owners =
+            owners.map_err(|error| io::Error::other(format!("the image's owners: {error}")))?;
         Ok(Self {
             init,
+            users: has_users.then(|| Users::new(&program.user)),
             edition: program.edition,
             is_running: false,
             clock: Clock::new(program.edition, clock_file),
@@ -167,6 +199,7 @@ impl Tracer {
                 program.names_root,
                 program.edition,
                 library,
+                owners.unwrap_or_default(),
             ),
             go: program.edits_go.then(GoEditor::default),
             pending: BTreeMap::new(),
@@ -221,6 +254,7 @@ impl Tracer {
         let pending = self.pending.remove(&id);
         if !libc::WIFSTOPPED(status) {
             self.processes.after_exit(thread, ExitStatus::from_raw(status));
+            self.with_users(|users| users.forget(id));
             self.streams.forget(thread);
             self.devices.forget(thread);
             return self.clock.forget(thread);
@@ -255,7 +289,17 @@ impl Tracer {
 
     /// Looks at a thread that may be a new process.
     fn add_process(&mut self, thread: Thread) {
-        self.processes.add(thread);
+        if let Some(parent) = self.processes.add(thread) {
+            self.with_users(|users| users.on_fork(parent, thread.0.as_raw()));
+        }
+    }
+
+    /// Changes the users, if there are any, and tells the library.
+    fn with_users(&mut self, change: impl FnOnce(&mut Users)) {
+        if let Some(users) = &mut self.users {
+            change(users);
+            self.attributes.announce_users(users.changes);
+        }
     }
 
     /// Edits the auxiliary vector of a new process image. The kernel's vDSO has the real time.
@@ -267,6 +311,7 @@ impl Tracer {
             self.clock.forget(former);
             self.processes.family.remove(former);
         }
+        self.with_users(|users| users.on_exec(thread.0.as_raw()));
         let stack = ptrace::getregs(thread.0).ok()?.rsp;
         let [count] = thread.read_words(stack)?;
         let mut at = stack.checked_add(count.checked_add(2)?.checked_mul(8)?)?;
@@ -291,6 +336,7 @@ impl Tracer {
                         .flatten()
                         .for_each(|path| self.devices.note_opened(thread, libc::AT_FDCWD, path));
                 }
+                [kind @ libc::AT_UID..=libc::AT_EGID, _] => _ = self.show_id(thread, at, kind),
                 [libc::AT_RANDOM, address] => {
                     _ = self.streams.seed_image(thread, address, self.edition)
                 }
@@ -298,6 +344,18 @@ impl Tracer {
             }
         }
         Some(())
+    }
+
+    /// Sets an entry of the auxiliary vector that names a user or a group.
+    fn show_id(&mut self, thread: Thread, at: u64, kind: u64) -> Option<()> {
+        let credentials = self.users.as_ref()?.of(thread, &mut self.processes.family);
+        let id = match kind {
+            libc::AT_UID => credentials.users.real,
+            libc::AT_EUID => credentials.users.effective,
+            libc::AT_GID => credentials.groups.real,
+            _ => credentials.groups.effective,
+        };
+        thread.write_words(at, [kind, id.into()])
     }
 
     fn start_call(&mut self, thread: Thread) -> Option<()> {
@@ -331,8 +389,25 @@ impl Tracer {
         }
         (self.clock.handle(call))
             .or_else(|| self.devices.handle(call, &mut self.streams))
+            .or_else(|| self.answer_as_user(call))
             .or_else(|| self.network.handle(call))
-            .or_else(|| self.attributes.handle(call, self.clock.file_time()))
+            .or_else(|| self.answer_for_file(call))
+    }
+
+    fn answer_as_user(&mut self, call: &SystemCall) -> Option<Action> {
+        let users = self.users.as_mut()?;
+        let action = users.handle(call, &mut self.processes.family);
+        self.attributes.announce_users(users.changes);
+        action.or_else(|| privileges::handle(call))
+    }
+
+    fn answer_for_file(&mut self, call: &SystemCall) -> Option<Action> {
+        let find_viewer = || {
+            let users = self.users.as_ref()?;
+            let ids = users.of(call.thread, &mut self.processes.family).effective();
+            Some(Viewer { ids, changes: users.changes })
+        };
+        self.attributes.handle(call, self.clock.file_time(), find_viewer)
     }
 
     fn finish_call(&mut self, thread: Thread, after: AfterCall) -> Option<()> {
@@ -353,6 +428,10 @@ impl Tracer {
             }
             (AfterCall::Address(address), _) => {
                 self.network.finish(thread, address, result.cast_unsigned())
+            }
+            (AfterCall::Owner(answer, viewer), _) => answer.show_owner(thread, viewer),
+            (AfterCall::Peer { address, length_at }, _) => {
+                self.users.as_ref()?.show_peer(thread, address, length_at)
             }
             (AfterCall::Stat(stat), _) => {
                 self.attributes.edit(thread, stat, self.clock.file_time())

@@ -4,20 +4,22 @@ use crate::{
     site::Site,
     traced::{compile, rules_with},
 };
-use quorate_host::program::{Image, ImageRules, Mechanism, Preamble, ProgramPlan};
+use quorate_host::program::{Image, ImageRules, Mechanism, Preamble, Program, ProgramPlan};
 use quorate_proof::sha256;
 use serde_json::{Value, json};
 use std::{fs, path::Path, process::Command};
 
 /// Copies the tools with their libraries into the folder `root`.
 const FILL: &str = r#"mkdir -p root/bin root/etc root/data; install start root
-    tools=$(for name in sh cat mv sleep; do which $name; done; find shop -type f -perm -100)
+    tools=$(for name in sh cat chmod env sleep; do which $name; done; find shop -type f -perm -100)
     cp $tools root/bin; cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root"#;
 
 pub(crate) struct TestImage {
     pub(crate) site: Site,
     pub(crate) rules: Preamble,
     pub(crate) config: Value,
+    /// The paths that do not belong to root, each with its `USER:GROUP`.
+    pub(crate) owners: &'static [(&'static str, &'static str)],
 }
 
 impl TestImage {
@@ -31,7 +33,7 @@ impl TestImage {
             "Entrypoint": ["/start"], "ExposedPorts": { "80/tcp": {} }, "Volumes": { "/data": {} },
             "WorkingDir": "/data",
         });
-        let image = Self { site, rules, config };
+        let image = Self { site, rules, config, owners: &[] };
         image.shell(FILL);
         Some(image)
     }
@@ -45,6 +47,11 @@ impl TestImage {
 
     pub(crate) fn plan(&self) -> ProgramPlan {
         self.shell("mkdir -p saved empty; tar -C root --owner=0 --group=0 -cf saved/layer.tar .");
+        for (path, owner) in self.owners {
+            let (user, group) = owner.split_once(':').unwrap();
+            let options = format!("--owner=:{user} --group=:{group} --no-recursion");
+            self.shell(&format!("tar -C root {options} -rf saved/layer.tar ./{path}"));
+        }
         let saved = self.site.path("saved");
         let layer = format!("sha256:{}", sha256(&fs::read(saved.join("layer.tar")).unwrap()));
         let config = json!({
@@ -55,6 +62,12 @@ impl TestImage {
         fs::write(saved.join("config.json"), config.to_string()).unwrap();
         fs::write(saved.join("manifest.json"), listing.to_string()).unwrap();
         self.plan_of(&saved)
+    }
+
+    /// Runs the image to its end, and returns the last lines of its output.
+    pub(crate) fn run(&self) -> String {
+        let mut program = Program::new(self.plan());
+        crate::block_on(program.restart()).unwrap_err().to_string()
     }
 
     fn plan_of(&self, saved: &Path) -> ProgramPlan {

@@ -2,6 +2,7 @@
 
 mod answers;
 mod clock_file;
+mod containers;
 mod deaths;
 mod image;
 mod reachable;
@@ -86,6 +87,9 @@ fn main() {
         stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
         stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop
         stops::a_stop_signal_that_can_do_nothing_is_replaced
+        containers::an_image_has_its_users_and_owners_and_only_one_capability
+        containers::an_image_decides_on_its_surroundings_from_edition_4_on
+        containers::root_cannot_write_to_the_machine_and_a_checkpoint_keeps_its_closed_file
         a_daemon_gets_its_signal_after_the_program_has_exited
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives

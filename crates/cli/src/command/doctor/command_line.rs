@@ -26,6 +26,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
             "--service-port",
             spec.image.as_ref().and_then(|image| Some(image.rules.port?.to_string())),
         ),
+        ("--user", spec.image.as_ref().and_then(|image| image.rules.user.clone())),
         ("--env-file", spec.env_file.as_ref().map(|file| file.path.display().to_string())),
         ("--agree", mechanisms),
         ("--edition", spec.edition.map(|it| it.to_string())),

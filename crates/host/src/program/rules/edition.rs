@@ -14,12 +14,25 @@ pub(crate) struct Behaviour {
     pub(crate) ends_with_servers: bool,
     /// Whether only those processes are keepers that can hold data.
     pub(crate) finds_keepers: bool,
+    /// Whether the tracer gives it its image's users, and their files.
+    pub(crate) has_users: bool,
+    /// Whether its image alone decides on the time zone, the locale and the temporary folder.
+    pub(crate) has_own_surroundings: bool,
 }
 
 impl Behaviour {
+    /// The first edition that has any of this.
+    pub(super) const EDITION: u8 = 4;
+
     pub(crate) fn of(rules: &Preamble) -> Self {
-        let is_new = rules.edition >= 4;
+        let is_new = rules.edition >= Self::EDITION;
         let is_container = is_new && rules.image.is_some();
-        Self { ends_in_order: is_new, ends_with_servers: is_new, finds_keepers: is_container }
+        Self {
+            ends_in_order: is_new,
+            ends_with_servers: is_new,
+            finds_keepers: is_container,
+            has_users: is_container,
+            has_own_surroundings: is_container,
+        }
     }
 }

@@ -11,7 +11,7 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
-use super::mechanism::AGREED_PORT;
+use super::{edition::Behaviour, mechanism::AGREED_PORT};
 use crate::{
     BodyRule, BodyRules,
     program::{ImageRules, Mechanism},
@@ -30,6 +30,7 @@ const ENV_FILE_PREFIX: &str = "env-file-";
 const IMAGE: &str = "image";
 const SERVICE_PORT_PREFIX: &str = "service-port-";
 const VOLUME_PREFIX: &str = "volume-";
+const USER_PREFIX: &str = "user-";
 const EDITION_PREFIX: &str = "edition-";
 
 pub(crate) const AGREED_DESCRIPTORS: u64 = 16_384;
@@ -125,9 +126,16 @@ impl Preamble {
         parse_digest(self.env_file.as_ref()?)
     }
 
-    /// Returns the first edition under which a version can have this root and these variables.
+    fn user(&self) -> Option<&str> {
+        self.image.as_ref()?.user.as_deref()
+    }
+
+    /// Returns the first edition under which a version can have this root, user and variables.
     #[must_use]
     pub fn edition_min(&self) -> Option<u8> {
+        if self.user().is_some_and(|user| user != Self::NONE) {
+            return Some(Behaviour::EDITION);
+        }
         if self.env_file_hash().is_some() || self.image.is_some() {
             return Some(3);
         }
@@ -158,10 +166,14 @@ impl Preamble {
                     let port = port.map_err(|_| PreambleError(name.clone()))?;
                     rules.image.get_or_insert_default().port = Some(port);
                 }
-                // A path keeps its letter case.
+                // A path or a user keeps its letter case.
                 other if other.starts_with(VOLUME_PREFIX) => {
                     let path = name[VOLUME_PREFIX.len()..].to_owned();
                     rules.image.get_or_insert_default().volumes.insert(path);
+                }
+                other if other.starts_with(USER_PREFIX) => {
+                    let user = name[USER_PREFIX.len()..].to_owned();
+                    rules.image.get_or_insert_default().user = Some(user);
                 }
                 other if other.starts_with(OWN_PORT_PREFIX) => {
                     let port = other[OWN_PORT_PREFIX.len()..].parse();
@@ -188,10 +200,11 @@ impl Preamble {
         let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
         let root = self.root.iter().map(|hash| format!("{ROOT_PREFIX}{hash}"));
         let env_file = self.env_file.iter().map(|hash| format!("{ENV_FILE_PREFIX}{hash}"));
-        let image = self.image.iter().flat_map(|ImageRules { port, volumes }| {
+        let image = self.image.iter().flat_map(|ImageRules { port, volumes, user }| {
             let port = port.map(|port| format!("{SERVICE_PORT_PREFIX}{port}"));
             let volumes = volumes.iter().map(|path| format!("{VOLUME_PREFIX}{path}"));
-            [IMAGE.to_owned()].into_iter().chain(port).chain(volumes)
+            let user = user.iter().map(|user| format!("{USER_PREFIX}{user}"));
+            [IMAGE.to_owned()].into_iter().chain(port).chain(volumes).chain(user)
         });
         plain.chain(edition).chain(ports).chain(root).chain(image).chain(env_file).collect()
     }
@@ -225,6 +238,9 @@ impl Preamble {
         let has_mechanisms = Mechanism::DEFAULT.into_iter().all(|mechanism| self.has(mechanism));
         if self.image.is_some() && (!has_mechanisms || self.edition < 3) {
             return Err("--image needs the mechanisms `trace` and `namespaces`, and edition 3");
+        }
+        if self.user().is_some() && !Behaviour::of(self).has_users {
+            return Err("--user needs edition 4");
         }
         if (self.root.is_some() || self.image.is_some()) && self.root_hash().is_none() {
             return Err("a root is named by 64 hex digits");

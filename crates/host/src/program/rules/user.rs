@@ -1,6 +1,10 @@
 //! The user that every program with namespaces is, from edition 2 on. Operators' own users differ.
+//!
+//! From edition 4 on, an image's users exist in the tracer. For the kernel, it stays this one.
 
 use crate::program::{FilesError, Mechanism, Preamble, files::file_times};
+use borsh::{BorshDeserialize, BorshSerialize};
+use serde::{Deserialize, Serialize};
 use std::{io, os::unix::fs::MetadataExt as _, path::Path};
 
 /// Its user id and its group id.
@@ -19,6 +23,32 @@ pub(crate) const USER_FILES: [(&str, &str); 2] = [
 /// The file that lets a program in a root find its own host.
 pub(crate) const HOSTS_FILE: (&str, &str) =
     ("etc/hosts", "127.0.0.1 localhost\n::1 ip6-localhost\n");
+
+/// A user and a group of an image.
+#[derive(
+    BorshDeserialize,
+    BorshSerialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    Deserialize,
+    Eq,
+    PartialEq,
+    Serialize,
+)]
+pub(crate) struct Owner {
+    pub(crate) user: u32,
+    pub(crate) group: u32,
+}
+
+/// Who an image's first process is.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct ImageUser {
+    pub(crate) ids: Owner,
+    /// Its further groups, in ascending order.
+    pub(crate) groups: Vec<u32>,
+}
 
 impl Preamble {
     /// Checks that the program could use a folder. As the agreed user, a superuser loses its rights

@@ -1,6 +1,6 @@
-//! What a version adds to its image. Deployments inherit both parts.
+//! What a version adds to its image. Deployments inherit each part.
 
-use super::preamble::Preamble;
+use super::{preamble::Preamble, user::AGREED_ID};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ pub(crate) const RESERVED_FOLDERS: [&str; 4] = ["dev", "proc", "quorate", "sys"]
 
 const VOLUMES_MAX: usize = 32;
 const VOLUME_BYTES_MAX: usize = 255;
+const USER_BYTES_MAX: usize = 65;
 
 /// The part of a [`Preamble`] that makes its root an image.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -20,6 +21,10 @@ pub struct ImageRules {
     /// The absolute paths of the folders that hold the state. In a request for a version,
     /// [`Preamble::NONE`] among them says that it may have none.
     pub volumes: BTreeSet<String>,
+    /// The user of the first process, unless it is the image's. In a request for a version,
+    /// [`Preamble::NONE`] returns to that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }
 
 /// Returns a path from the root, without empty components.
@@ -34,10 +39,22 @@ pub(crate) fn is_reserved(path: &str) -> bool {
     first.is_empty() || RESERVED_FOLDERS.contains(&first)
 }
 
+fn check_user(user: &str) -> Result<(), String> {
+    let is_plain =
+        |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_graphic());
+    if user.len() > USER_BYTES_MAX || user.split(':').count() > 2 || !user.split(':').all(is_plain)
+    {
+        return Err("--user takes a name or an id, such as www-data, 33 or 33:33".to_owned());
+    }
+    Ok(())
+}
+
 impl ImageRules {
     /// Returns the complete rules of a version that follows one with the rules `last`.
     pub fn inheriting(mut self, last: Option<&Self>) -> Result<Self, String> {
         self.port = self.port.or(last.and_then(|last| last.port));
+        let user = self.user.or(last.and_then(|last| last.user.clone()));
+        self.user = user.filter(|user| user != Preamble::NONE);
         let may_have_none = self.volumes.remove(Preamble::NONE) || last.is_some();
         self.volumes.extend(last.into_iter().flat_map(|last| last.volumes.clone()));
         if self.volumes.is_empty() && !may_have_none {
@@ -50,10 +67,16 @@ impl ImageRules {
         self.check().and(Ok(self))
     }
 
+    /// Whether `--user 1000` keeps the account, the home and `HOME` that edition 3 has.
+    pub(crate) fn has_agreed_user(&self) -> bool {
+        self.user == Some(AGREED_ID.to_string())
+    }
+
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.volumes.len() > VOLUMES_MAX || self.port == Some(0) {
             return Err(format!("an image has at most {VOLUMES_MAX} volumes, and a port above 0"));
         }
+        self.user.as_deref().into_iter().try_for_each(check_user)?;
         for path in &self.volumes {
             if is_reserved(path) {
                 let reserved = RESERVED_FOLDERS.join(", /");

@@ -1,7 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{Preamble, files};
+use crate::program::{Preamble, files, rules::edition::Behaviour};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -37,6 +37,9 @@ pub(crate) const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_
 /// An image was built for a container, which has none of these.
 const OMITTED_IN_IMAGES: [&str; 5] = ["CI", "HOST", "LC_ALL", "PORT", "PWD"];
 
+/// From edition 4 on, it lacks these too. `TMPDIR` would lead past a volume at `/tmp`.
+const SURROUNDINGS: [&str; 3] = ["LANG", "TMPDIR", "TZ"];
+
 /// The search path if the replica has no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
@@ -59,6 +62,9 @@ pub(crate) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsStri
     ]);
     if rules.image.is_some() {
         all.retain(|(name, _)| OMITTED_IN_IMAGES.iter().all(|omitted| name != omitted));
+    }
+    if Behaviour::of(rules).has_own_surroundings {
+        all.retain(|(name, _value)| SURROUNDINGS.iter().all(|omitted| name != omitted));
     }
     if rules.root.is_some() {
         all.push(("PATH".into(), ROOT_PATH.into()));

@@ -89,11 +89,21 @@ type ArgumentTest = (u8, Length, Operator, u64);
 #[derive(Default)]
 struct Denials(BTreeMap<i32, BTreeMap<c_long, Vec<Vec<ArgumentTest>>>>);
 
+/// What happens to the calls that change users, and the owners of files.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum UserCalls {
+    Real,
+    /// They succeed without effect.
+    Ignored,
+    /// The tracer answers some. An error from this filter would take precedence over that.
+    Traced,
+}
+
 /// Compiles the filters for a process that is about to start a program.
 pub(super) fn compile(
     fallbacks: Fallbacks,
     edition: u8,
-    is_image: bool,
+    users: UserCalls,
 ) -> io::Result<Vec<BpfProgram>> {
     let mut denials = Denials::default();
     denials.deny_landlock_bypasses();
@@ -104,13 +114,20 @@ pub(super) fn compile(
     }
     if edition >= 3 {
         // A checkpoint keeps no attributes, and holes differ between instances.
-        denials.deny_attributes();
+        denials.deny_attributes(users);
         denials.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, FS_IOC_FIEMAP)]);
     }
-    if is_image {
-        // Its one user owns everything, but entrypoints expect these calls to succeed.
-        denials.deny_owners();
-        denials.deny_users();
+    // An image's one real user owns everything, but entrypoints expect these calls to succeed.
+    match users {
+        UserCalls::Real => {}
+        UserCalls::Ignored => {
+            denials.deny_owners();
+            denials.deny_users();
+        }
+        UserCalls::Traced => {
+            denials.deny_owners();
+            denials.deny_privileges();
+        }
     }
     if fallbacks.truncation {
         denials.deny_truncation();
@@ -181,7 +198,7 @@ impl Denials {
         self.deny_all(NO_EFFECT, &[legacy::MODES, &modes].concat());
         self.deny_owners();
         // Extended attributes hold access control lists, which act like modes.
-        self.deny_attributes();
+        self.deny_attributes(UserCalls::Real);
     }
 
     fn deny_owners(&mut self) {
@@ -197,11 +214,26 @@ impl Denials {
         self.deny_all(NO_EFFECT, &[libc::SYS_setgroups]);
     }
 
-    fn deny_attributes(&mut self) {
-        let set = [libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr, SYS_SETXATTRAT];
+    /// Capabilities must have been dropped before this filter applies.
+    fn deny_privileges(&mut self) {
+        self.deny_all(NO_EFFECT, &[libc::SYS_capset]);
+        self.deny(NO_EFFECT, libc::SYS_prctl, [is(0, libc::PR_CAPBSET_DROP)]);
+        for (call, command) in [(libc::SYS_shmctl, 1), (libc::SYS_msgctl, 1), (libc::SYS_semctl, 2)]
+        {
+            self.deny(NO_EFFECT, call, [is(command, libc::IPC_SET)]);
+        }
+    }
+
+    fn deny_attributes(&mut self, users: UserCalls) {
+        if users != UserCalls::Traced {
+            self.deny_all(
+                EOPNOTSUPP,
+                &[libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr],
+            );
+        }
         let remove = [libc::SYS_removexattr, libc::SYS_lremovexattr, libc::SYS_fremovexattr];
-        let newer = [SYS_REMOVEXATTRAT, SYS_FILE_SETATTR];
-        self.deny_all(EOPNOTSUPP, &[&set[..], &remove, &newer].concat());
+        let newer = [SYS_SETXATTRAT, SYS_REMOVEXATTRAT, SYS_FILE_SETATTR];
+        self.deny_all(EOPNOTSUPP, &[remove, newer].concat());
         for request in [FS_IOC_SETFLAGS, FS_IOC_FSSETXATTR] {
             self.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, request)]);
         }

@@ -6,7 +6,7 @@
 use super::{
     super::tracer,
     access::AccessList,
-    filter::{self, Fallbacks},
+    filter::{self, Fallbacks, UserCalls},
     guard::{ProcessRole, fix_addresses},
     mounts, overlay,
     supervisor::wait_for_tracer,
@@ -163,7 +163,7 @@ impl Probe {
         match self {
             Self::Landlock => landlock_abi().map(|abi| abi.to_string()),
             Self::Seccomp => {
-                filter::compile(Fallbacks::default(), 0, false)?
+                filter::compile(Fallbacks::default(), 0, UserCalls::Real)?
                     .iter()
                     .try_for_each(filter::apply)?;
                 Ok(String::new())

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `folders` | tells the files that a program has written from those that were shipped |
 //! | `shipped` | finds shipped files that the new version drops, although they are data |
-//! | `stranded` | finds written files that no volume of an image covers |
+//! | `stranded` | finds written files that an image would no longer find |
 
 mod folders;
 mod shipped;
@@ -36,6 +36,10 @@ pub struct DroppedFiles {
     pub stranded: DataPaths,
     /// The volumes of that image.
     pub volumes: BTreeSet<String>,
+    /// The written files in the home of the image's user, if the new version's has another home.
+    pub in_former_home: DataPaths,
+    /// The id of that former user.
+    pub former_user: u32,
 }
 
 /// Paths that hold data, each with a folder that can stand for it.
@@ -106,6 +110,12 @@ impl KeptStates {
         if let Some(image) = image_of(new) {
             dropped.stranded = stranded::stranded_by(&folders, image_of(&writer).as_ref(), &image);
             dropped.volumes = image.volumes;
+        }
+        if let Some((user, home)) = self.versions().account_of(&writer)
+            && self.versions().account_of(new).is_some_and(|(_user, new_home)| new_home != home)
+        {
+            dropped.in_former_home = stranded::in_home(&folders, &home);
+            dropped.former_user = user;
         }
         Ok(dropped)
     }

@@ -8,6 +8,7 @@
 //! on the kernel's cache, so theirs follows from the path alone.
 
 pub(super) mod lookup;
+pub(super) mod owners;
 
 use super::{
     Action, AfterCall, SystemCall, Thread,
@@ -15,10 +16,17 @@ use super::{
     identities::{Identities, Identity, short_hash},
     library::{self, Library},
 };
-use crate::program::files::{file_times::is_set_time, is_python};
+use crate::program::{
+    files::{file_times::is_set_time, is_python},
+    versions::root::ImageOwners,
+};
 use lookup::{outside, plain_metadata, resolve};
+use owners::{Answer, Viewer};
 use quorate_system::files::short;
-use rustix::fs::{Mode, OFlags};
+use rustix::{
+    fs::{Mode, OFlags},
+    io::Errno,
+};
 use std::{
     collections::HashMap,
     fs::{File, Metadata},
@@ -42,11 +50,24 @@ const DEVICE: u64 = 0xff;
 /// The kernel supplies these, and names a file in memory like the last.
 const OUTSIDE_ROOT: [&[u8]; 4] = [b"/dev/", b"/proc/", b"/sys/", b"/memfd:"];
 
+const NO_FOLLOW: u64 = libc::AT_SYMLINK_NOFOLLOW as u64;
+const EMPTY_PATH: u64 = libc::AT_EMPTY_PATH as u64;
+
+/// The arguments of a call of the `stat` family, as `fstatat` has them.
+struct Query {
+    start: u64,
+    path: u64,
+    flags: u64,
+    answer: Answer,
+    viewer: Option<Viewer>,
+}
+
 /// A call of the `stat` family for one of the program's files.
 pub(super) struct PendingStat {
     path: PathBuf,
-    address: u64,
-    is_statx: bool,
+    answer: Answer,
+    /// `None` unless the program has users.
+    viewer: Option<Viewer>,
     /// The descriptor by which the call names the file, which may be deleted.
     descriptor: Option<u64>,
     /// Where the library wants its receipt.
@@ -73,6 +94,7 @@ pub(super) struct Attributes {
     /// From edition 1 on, these replace `paths`.
     identities: Option<Identities>,
     library: Option<Library>,
+    owners: ImageOwners,
     edition: u8,
 }
 
@@ -82,6 +104,7 @@ impl Attributes {
         names_root: bool,
         edition: u8,
         library: Option<Library>,
+        owners: ImageOwners,
     ) -> Self {
         Self {
             folders,
@@ -89,20 +112,30 @@ impl Attributes {
             paths: HashMap::new(),
             identities: (edition > 0).then(|| Identities::new(edition)),
             library,
+            owners,
             edition,
         }
     }
 
-    pub(super) fn handle(&mut self, call: &SystemCall, now: Option<Duration>) -> Option<Action> {
+    /// Ends the library's receipts from before this count of changes of ids.
+    pub(super) fn announce_users(&mut self, changes: u64) {
+        self.library.iter_mut().for_each(|library| library.announce_users(changes));
+    }
+
+    pub(super) fn handle(
+        &mut self,
+        call: &SystemCall,
+        now: Option<Duration>,
+        find_viewer: impl FnOnce() -> Option<Viewer>,
+    ) -> Option<Action> {
         if let Some(library) = &self.library {
             library.watch(call);
         }
-        let (thread, current) = (call.thread, libc::AT_FDCWD as u64);
-        let (no_follow, empty) = (libc::AT_SYMLINK_NOFOLLOW as u64, libc::AT_EMPTY_PATH as u64);
+        let current = libc::AT_FDCWD as u64;
         let (start, path, flags, address) = match (call.number, call.arguments) {
             (libc::SYS_stat, [path, address, ..]) => (current, path, 0, address),
-            (libc::SYS_lstat, [path, address, ..]) => (current, path, no_follow, address),
-            (libc::SYS_fstat, [file, address, ..]) => (file, 0, empty, address),
+            (libc::SYS_lstat, [path, address, ..]) => (current, path, NO_FOLLOW, address),
+            (libc::SYS_fstat, [file, address, ..]) => (file, 0, EMPTY_PATH, address),
             (libc::SYS_newfstatat, [start, path, address, flags, ..])
             | (libc::SYS_statx, [start, path, flags, _, address, _]) => {
                 (start, path, flags, address)
@@ -113,6 +146,17 @@ impl Attributes {
             (libc::SYS_lseek, _) => return seek_without_holes(call),
             _ => return None,
         };
+        let answer = Answer { address, is_statx: call.number == libc::SYS_statx };
+        let viewer = find_viewer();
+        let query = Query { start, path, flags, answer, viewer };
+        let only_owner = viewer.map(|viewer| Action::Finish(AfterCall::Owner(answer, viewer)));
+        self.answer(call, query, now).or(only_owner)
+    }
+
+    /// Handles a call of the `stat` family, if its file is the program's own.
+    fn answer(&mut self, call: &SystemCall, query: Query, now: Option<Duration>) -> Option<Action> {
+        let Query { start, path, flags, answer, viewer } = query;
+        let thread = call.thread;
         let path = if path == 0 { PathBuf::new() } else { thread.read_path(path)? };
         let descriptor = Some(start).filter(|it| path.as_os_str().is_empty() && *it as i32 >= 0);
         let start = match start as i32 {
@@ -120,14 +164,14 @@ impl Attributes {
             libc::AT_FDCWD => thread.entry("cwd").read_link().ok()?,
             file => thread.entry(format_args!("fd/{file}")).read_link().ok()?,
         };
-        let is_statx = call.number == libc::SYS_statx;
         let receipt = library::receipt_address(call);
-        let pending = |path| PendingStat { path, address, is_statx, descriptor, receipt };
-        let is_usual = flags & !(no_follow | empty) == 0 && !is_statx && self.identities.is_some();
+        let pending = |path| PendingStat { path, answer, viewer, descriptor, receipt };
+        let is_usual =
+            flags & !(NO_FOLLOW | EMPTY_PATH) == 0 && !answer.is_statx && self.identities.is_some();
         let direct = pending(start.join(&path).components().collect());
         let metadata = match descriptor {
             _ if !is_usual || self.name(&direct.path).is_none() => None,
-            Some(file) if flags & empty != 0 => thread.descriptor(file).metadata().ok(),
+            Some(file) if flags & EMPTY_PATH != 0 => thread.descriptor(file).metadata().ok(),
             _ if path.as_os_str().is_empty() => None,
             _ => plain_metadata(thread, &start, &path),
         };
@@ -137,7 +181,7 @@ impl Attributes {
                 .write(thread, direct, stat_words(&metadata), Some(&metadata), now)
                 .map(|()| Action::Return(0));
         }
-        let path = resolve(thread, start, &path, flags & no_follow == 0, &mut 0)?;
+        let path = resolve(thread, start, &path, flags & NO_FOLLOW == 0, &mut 0)?;
         self.name(&path)?;
         Some(Action::Finish(AfterCall::Stat(pending(path))))
     }
@@ -161,7 +205,7 @@ impl Attributes {
         stat: PendingStat,
         now: Option<Duration>,
     ) -> Option<()> {
-        let words = thread.read_words(stat.address)?;
+        let words = thread.read_words(stat.answer.address)?;
         self.write(thread, stat, words, None, now)
     }
 
@@ -174,24 +218,32 @@ impl Attributes {
         real: Option<&Metadata>,
         now: Option<Duration>,
     ) -> Option<()> {
-        let (mode, links) = (words[3] >> if stat.is_statx { 32 } else { 0 }, words[2] as u32);
+        let (mode, links) =
+            (words[3] >> if stat.answer.is_statx { 32 } else { 0 }, words[2] as u32);
         let (inode, size, modified, times) =
-            if stat.is_statx { (4, 5, 14, 8..16) } else { (1, 6, 11, 9..15) };
+            if stat.answer.is_statx { (4, 5, 14, 8..16) } else { (1, 6, 11, 9..15) };
         let is_folder = mode as u32 & libc::S_IFMT == libc::S_IFDIR;
         let time_at = |word: usize| [words[word], words[word + 1]];
         let is_dated = if self.edition >= 3 {
-            is_set_time(time_at(modified), time_at(if stat.is_statx { 12 } else { 13 }))
+            is_set_time(time_at(modified), time_at(if stat.answer.is_statx { 12 } else { 13 }))
         } else {
             (words[modified + 1] as u32).is_multiple_of(1_000_000)
         };
         let now = now.filter(|_| !is_dated && !is_python(&stat.path));
         let time = now.map_or(time_at(modified), timespec);
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
-        let identity = match self.name_in_folders(&stat.path) {
+        let name = self.name_in_folders(&stat.path);
+        let is_shared = name.is_none() && self.owners.is_shared(&stat.path);
+        let identity = match name {
             Some(name) => self.identify(thread, &stat, &name, (words[inode], real), time),
-            None => Some(Identity { inode: short_hash(&self.name(&stat.path)?), birth: time }),
+            None => Some(self.identity_by_name(&self.name(&stat.path)?, &stat.path, time)),
         };
-        if let Some(identity) = identity.filter(|_| stat.is_statx) {
+        if let Some(viewer) = stat.viewer {
+            let owner =
+                identity.map_or_else(|| self.owners.of(&stat.path), |identity| identity.owner);
+            stat.answer.set_owner(&mut words, if is_shared { owner } else { viewer.sees(owner) });
+        }
+        if let Some(identity) = identity.filter(|_| stat.answer.is_statx) {
             words[10..12].copy_from_slice(&identity.birth);
         }
         words[inode] = match identity {
@@ -202,14 +254,18 @@ impl Attributes {
             words[size] = FOLDER_BYTES;
         }
         if self.edition >= 3 {
-            let blocks = if stat.is_statx { 6 } else { 8 };
+            let blocks = if stat.answer.is_statx { 6 } else { 8 };
             words[blocks] = words[size].div_ceil(UNIT_BYTES).next_multiple_of(8);
         }
-        match stat.is_statx {
+        match stat.answer.is_statx {
             true => words[17] = DEVICE << 32,
             false => words[0] = DEVICE,
         }
-        thread.write_words(stat.address, words)
+        thread.write_words(stat.answer.address, words)
+    }
+
+    fn identity_by_name(&self, name: &[u8], path: &Path, time: [u64; 2]) -> Identity {
+        Identity { inode: short_hash(name), birth: time, owner: self.owners.of(path) }
     }
 
     /// Returns the identity of a file in the program's folders, given its real inode number.
@@ -223,15 +279,18 @@ impl Attributes {
     ) -> Option<Identity> {
         if self.library.as_ref().is_some_and(|library| library.has_name(name)) {
             // Counting it would shift the moment at which other files are forgotten.
-            return Some(Identity { inode: short_hash(name), birth: time });
+            return Some(self.identity_by_name(name, &stat.path, time));
         }
         let all = self.identities.as_mut()?;
         let known = real.and_then(|real| all.known(real));
-        let identity = known.or_else(|| all.of(stat.open(thread, inode)?, name, time))?;
+        let identity = known.or_else(|| {
+            all.of(stat.open(thread, inode)?, name, time, self.owners.of(&stat.path))
+        })?;
         if let Some(library) = &mut self.library {
             library.announce(all.generation());
             if let Some(address) = stat.receipt {
-                library.give_receipt(thread, address, inode, identity);
+                let view = stat.viewer.map(|viewer| (viewer.sees(identity.owner), viewer.changes));
+                library.give_receipt(thread, address, inode, identity, view);
             }
         }
         Some(identity)
@@ -270,7 +329,7 @@ fn seek_without_holes(call: &SystemCall) -> Option<Action> {
     let [file, offset, whence, ..] = call.arguments;
     let length = call.thread.descriptor(file).metadata().ok().filter(Metadata::is_file)?.len();
     Some(if offset >= length {
-        Action::Return(i64::from(-libc::ENXIO).cast_unsigned())
+        Action::fail(Errno::NXIO)
     } else if whence as i32 == libc::SEEK_DATA {
         Action::SeekTo(offset)
     } else {
@@ -314,8 +373,13 @@ mod tests {
 
     #[test]
     fn a_root_names_every_file_but_the_kernels_and_no_name_has_a_real_number() {
-        let attributes =
-            Attributes::new(vec![("/data".into(), "/work/data".into())], true, 3, None);
+        let attributes = Attributes::new(
+            vec![("/data".into(), "/work/data".into())],
+            true,
+            3,
+            None,
+            ImageOwners::default(),
+        );
         let name = |path: &str| attributes.name(Path::new(path)).map(String::from_utf8);
         for (path, expected) in [
             ("/data/a", "/work/data/a"),

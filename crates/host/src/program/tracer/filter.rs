@@ -6,7 +6,9 @@ use super::{
     devices::{self, RANDOM, UUID},
     kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
+    privileges::ATTRIBUTE_CALLS,
     stopping::STOP_SIGNALS,
+    users::{CHANGING_CALLS, READING_CALLS},
 };
 use crate::program::{preload, rules::edition::Behaviour};
 use seccompiler::{
@@ -97,6 +99,9 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
         rules.insert(libc::SYS_seccomp, Vec::new());
         stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_SECCOMP)])?;
     }
+    if behaviour.has_users {
+        add_users(&mut rules)?;
+    }
     let (others, chosen) = (SeccompAction::Allow, SeccompAction::Trace(0));
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
 }
@@ -161,4 +166,14 @@ fn add_edition_1(rules: &mut Rules) -> Result<(), BackendError> {
     }
     stop_at(libc::SYS_setsockopt, &[(1, libc::IPPROTO_IPV6), (2, libc::IPV6_V6ONLY)])?;
     stop_at(libc::SYS_timerfd_settime, &[(1, libc::TFD_TIMER_ABSTIME)])
+}
+
+fn add_users(rules: &mut Rules) -> Result<(), BackendError> {
+    let further = [libc::SYS_socketpair, libc::SYS_setrlimit];
+    let calls = [&READING_CALLS[..], &CHANGING_CALLS, &ATTRIBUTE_CALLS, &further].concat();
+    rules.extend(calls.into_iter().map(|call| (call, Vec::new())));
+    let sets_limit = SeccompRule::new(vec![SeccompCondition::new(2, Qword, Ne, 0)?])?;
+    rules.insert(libc::SYS_prlimit64, vec![sets_limit]);
+    stop_at(rules, libc::SYS_prctl, &[(0, libc::PR_SET_KEEPCAPS)])?;
+    stop_at(rules, libc::SYS_getsockopt, &[(1, libc::SOL_SOCKET), (2, libc::SO_PEERCRED)])
 }

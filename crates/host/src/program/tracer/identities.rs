@@ -3,7 +3,7 @@
 //! The number is a hash of the path at which the file was first seen, and of how many files were
 //! seen there before. The real inode number and birth time tell files apart.
 
-use crate::program::preload;
+use crate::program::{preload, rules::user::Owner};
 use quorate_proof::sha256;
 use std::{
     collections::{HashMap, VecDeque},
@@ -24,6 +24,8 @@ const HELD_MAX: usize = 256;
 pub(super) struct Identity {
     pub(super) inode: u64,
     pub(super) birth: [u64; 2],
+    /// The owner that root sees. It stays when the file is renamed.
+    pub(super) owner: Owner,
 }
 
 pub(super) struct Identities {
@@ -54,8 +56,14 @@ impl Identities {
         self.files.newer.get(&(real.dev(), real.ino(), real.created().ok())).copied()
     }
 
-    /// Returns the identity of a file that has this agreed name and time now.
-    pub(super) fn of(&mut self, file: File, name: &[u8], time: [u64; 2]) -> Option<Identity> {
+    /// Returns the identity of a file that has this agreed name, time and owner now.
+    pub(super) fn of(
+        &mut self,
+        file: File,
+        name: &[u8],
+        time: [u64; 2],
+        owner: Owner,
+    ) -> Option<Identity> {
         while self.held.len() >= HELD_MAX
             || self.held.front().is_some_and(|it| it.0.elapsed() > TICK_MAX)
         {
@@ -69,7 +77,11 @@ impl Identities {
             self.held.push_back((Instant::now(), file));
             let count = self.counts.entry(short_hash(name), || 0);
             *count += 1;
-            Identity { inode: short_hash(&[name, &count.to_be_bytes()].concat()), birth: time }
+            Identity {
+                inode: short_hash(&[name, &count.to_be_bytes()].concat()),
+                birth: time,
+                owner,
+            }
         }))
     }
 }

@@ -4,7 +4,11 @@
 //! marks are no secret: a program that uses them changes only its own values.
 
 use super::{SystemCall, Thread, TracedProgram, identities::Identity};
-use crate::program::{clock_file::NOTES_AT, preload, rules::mechanism::AGREED_HOME};
+use crate::program::{
+    clock_file::NOTES_AT,
+    preload,
+    rules::{mechanism::AGREED_HOME, user::Owner},
+};
 use std::{fs::File, os::unix::fs::FileExt as _, path::Path};
 
 /// The filter lets a call with this mark pass, if it is one of [`DIRECT_CALLS`].
@@ -22,6 +26,7 @@ pub(super) const DIRECT_CALLS: [libc::c_long; 5] = [
 const ASKING: u64 = 0x7175_6f3f;
 
 const IS_OFF_AT: u64 = NOTES_AT + 24;
+const USER_CHANGES_AT: u64 = NOTES_AT + 32;
 
 /// Returns where a call wants its receipt.
 pub(super) fn receipt_address(call: &SystemCall) -> Option<u64> {
@@ -33,6 +38,8 @@ pub(super) struct Library {
     clock_file: File,
     /// The receipts of this generation are valid.
     generation: u64,
+    /// And only those with this count of changes of ids. It stays 0 for a program without users.
+    user_changes: u64,
     /// The library's agreed name.
     name: Vec<u8>,
 }
@@ -46,7 +53,12 @@ impl Library {
         let notes = [0, program.port, program.seen_port].map(|word| u64::from(word).to_ne_bytes());
         clock_file.write_all_at(notes.as_flattened(), NOTES_AT).ok()?;
         let name = preload::path(Path::new(AGREED_HOME)).into_os_string().into_encoded_bytes();
-        Some(Self { clock_file: clock_file.try_clone().ok()?, generation: 0, name })
+        Some(Self {
+            clock_file: clock_file.try_clone().ok()?,
+            generation: 0,
+            user_changes: 0,
+            name,
+        })
     }
 
     /// Whether this is the library's own file, which not every instance loads.
@@ -73,9 +85,29 @@ impl Library {
         }
     }
 
-    /// Lets a process repeat the identity of the file with this real inode number.
-    pub(super) fn give_receipt(&self, thread: Thread, address: u64, real: u64, file: Identity) {
+    /// Ends the receipts from before a change of ids.
+    pub(super) fn announce_users(&mut self, changes: u64) {
+        if changes != self.user_changes
+            && self.clock_file.write_all_at(&changes.to_ne_bytes(), USER_CHANGES_AT).is_ok()
+        {
+            self.user_changes = changes;
+        }
+    }
+
+    /// Lets a process repeat the identity of the file with this real inode number. With users, it
+    /// also has a `view`: the owner that it sees, until the count of changes grows.
+    pub(super) fn give_receipt(
+        &self,
+        thread: Thread,
+        address: u64,
+        real: u64,
+        file: Identity,
+        view: Option<(Owner, u64)>,
+    ) {
         let [seconds, nanoseconds] = file.birth;
-        thread.write_words(address, [self.generation, real, file.inode, seconds, nanoseconds]);
+        let (Owner { user, group }, changes) = view.unwrap_or_default();
+        let owner = u64::from(user) | u64::from(group) << 32;
+        let words = [self.generation, real, file.inode, seconds, nanoseconds, owner, changes];
+        thread.write_words(address, words);
     }
 }

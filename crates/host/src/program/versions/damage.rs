@@ -40,7 +40,7 @@ impl ProgramVersions {
         if archive.exists() && shows_damage(root.check(&archive).and(Ok(true))) {
             self.store.set_aside(&archive, VERSION_DAMAGED)?;
         }
-        self.roots().remove_unpacked(&root.hash())
+        self.roots().remove_unpacked(root)
     }
 
     /// Returns a warning while a version or a root lies aside. Their names begin with a hash.

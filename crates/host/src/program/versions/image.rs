@@ -7,35 +7,37 @@
 //! |---|---|
 //! | this one | derives a start from the image's configuration |
 //! | `words` | splits `--run` into words |
+//! | `users` | looks up its user |
 //! | `volumes` | places the volumes, and fills new ones |
 //! | `outside` | notices data outside the volumes |
 
 mod outside;
 #[cfg(test)]
 mod tests;
+mod users;
 mod volumes;
 mod words;
 
 pub(crate) use outside::OutsideWrites;
 pub(crate) use volumes::Volume;
 
-use super::{
-    ProgramVersions,
-    root::{Lookup as _, USER_FILE_BYTES_MAX},
-};
+use super::{ProgramVersions, root::Layout};
 use crate::program::{
-    FilesError, Image, ImageConfig, ImageRules, Preamble, descendants::has_signal, files::ROOTS,
-    rules::mechanism::AGREED_HOME,
+    FilesError, Image, ImageConfig, ImageRules, Preamble,
+    descendants::has_signal,
+    files::ROOTS,
+    rules::{mechanism::AGREED_HOME, user::ImageUser},
 };
 use nix::sys::signal::Signal;
+use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    fs::File,
-    io::{self, Read as _},
+    fs, io,
     path::{Path, PathBuf},
     time::SystemTime,
 };
+use users::UserFiles;
 
 /// The first process of an image.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -65,6 +67,9 @@ pub(crate) struct ImageStart {
     /// Its unpacked files.
     pub(crate) root: PathBuf,
     pub(crate) port: u16,
+    pub(crate) user: ImageUser,
+    /// The file with its owners, from edition 4 on.
+    pub(crate) owners: PathBuf,
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) command: ImageCommand,
     pub(crate) folders: ImageFolders,
@@ -140,25 +145,38 @@ impl ImageConfig {
         })
     }
 
-    /// Returns the image's variables. As in a container, `HOME` is that of the image's user.
-    fn variables(&self, root: &Path) -> BTreeMap<String, String> {
-        let users = root.resolve(Path::new("etc/passwd")).and_then(|path| {
-            io::read_to_string(File::open(root.join(path))?.take(2 * USER_FILE_BYTES_MAX))
-        });
-        let home = ("HOME", home_of(&self.process.user, users.as_deref().unwrap_or_default()));
+    /// Returns the image's variables, which may override this `HOME`.
+    fn variables(&self, home: &str) -> BTreeMap<String, String> {
         let own = self.process.env.iter().filter_map(|variable| variable.split_once('='));
-        [home].into_iter().chain(own).map(|(name, value)| (name.into(), value.into())).collect()
+        let all = [("HOME", home)].into_iter().chain(own);
+        all.map(|(name, value)| (name.into(), value.into())).collect()
+    }
+
+    /// Returns who the first process is, and its `HOME`.
+    fn user(
+        &self,
+        rules: &ImageRules,
+        root: &Path,
+        layout: Layout,
+    ) -> Result<(ImageUser, String), String> {
+        let files = UserFiles::read(root);
+        if layout != Layout::Container {
+            let home = files.without_other_encodings().home_of(&self.process.user);
+            return Ok((ImageUser::agreed(), home));
+        }
+        let name = rules.user.as_ref().unwrap_or(&self.process.user);
+        Ok((files.resolve(name)?, files.home_of(name)))
     }
 }
 
-/// Looks up `NAME`, `ID` or either with `:GROUP` in a list of users.
-fn home_of<'a>(user: &str, users: &'a str) -> &'a str {
-    let user = user.split(':').next().filter(|user| !user.is_empty()).unwrap_or("0");
-    let home = users.lines().find_map(|line| match Vec::from_iter(line.split(':'))[..] {
-        [name, _, id, _, _, home, ..] if name == user || id == user => Some(home),
-        _ => None,
-    });
-    home.filter(|home| !home.is_empty()).unwrap_or("/")
+impl ProgramVersions {
+    /// Returns the id of a stored image's user, and the home that its list of users gives that id.
+    pub(in crate::program) fn account_of(&self, version: &Digest) -> Option<(u32, PathBuf)> {
+        let command = fs::read_to_string(self.folder(version).join("line")).ok()?;
+        let start = self.prepare_inputs(&command).ok()?.image?;
+        let id = start.user.ids.user;
+        Some((id, UserFiles::read(&start.root).home_of(&id.to_string()).into()))
+    }
 }
 
 impl ImageStart {
@@ -168,14 +186,18 @@ impl ImageStart {
         rules: &Preamble,
         line: &str,
     ) -> Result<Option<Self>, FilesError> {
-        let Some((id, rules)) = rules.root_hash().zip(rules.image.as_ref()) else {
+        let Some((unpacked, rules)) = rules.unpacked_root().zip(rules.image.as_ref()) else {
             return Ok(None);
         };
-        let (config, root) = (store.roots().image_config(id)?, store.roots().folder(&id));
+        let config = store.roots().image_config(unpacked.id.hash())?;
+        let root = store.roots().files(unpacked);
         let start = || {
+            let (user, home) = config.user(rules, &root, unpacked.layout)?;
             Ok(Some(Self {
                 port: config.port(rules)?,
-                variables: config.variables(&root),
+                variables: config.variables(&home),
+                user,
+                owners: store.roots().owners(unpacked),
                 command: ImageCommand {
                     words: words_of(line)?,
                     stop_signal: config.stop_signal()?,
@@ -209,7 +231,7 @@ impl ImageCommand {
     /// Keeps the program from inheriting that its stop signal is ignored, as a shell arranges for a
     /// job in the background. An idle handler has the same effect here, and is not inherited.
     pub(crate) fn restore_stop_signal(&self) -> io::Result<()> {
-        let status = std::fs::read("/proc/self/status")?;
+        let status = fs::read("/proc/self/status")?;
         if has_signal(&status, "SigIgn:", self.stop_signal) == Some(true) {
             drop(tokio::signal::unix::signal(self.stop_signal.into())?);
         }

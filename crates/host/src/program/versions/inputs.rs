@@ -19,7 +19,7 @@ impl ProgramVersions {
         command: &str,
     ) -> Result<PreparedInputs, FilesError> {
         let (rules, line) = Preamble::split(command).unwrap_or_default();
-        rules.root_id().into_iter().try_for_each(|root| self.roots().unpack(root))?;
+        rules.unpacked_root().into_iter().try_for_each(|root| self.roots().unpack(root))?;
         let image = ImageStart::of(self, &rules, line)?;
         let mut variables = image.as_ref().map(|image| image.variables.clone()).unwrap_or_default();
         if let Some(hash) = rules.env_file_hash() {

@@ -13,7 +13,7 @@ use std::{fs, io};
 enum Parts {
     /// The image, the files and the command line.
     Code,
-    /// Those, the root and the variables.
+    /// Those, the root, the variables and the user.
     CodeAndInputs,
 }
 
@@ -28,6 +28,11 @@ impl ProgramVersions {
     ) -> Result<Option<bool>, FilesError> {
         if new == served {
             return Ok(Some(true));
+        }
+        // Raising the edition is a change of its own, although the program is the same.
+        let edition_of = |version| self.rules_of(version).map(|rules| rules.edition);
+        if self.contains(running) && edition_of(new) > edition_of(running) {
+            return Ok(Some(false));
         }
         for parts in [Parts::Code, Parts::CodeAndInputs] {
             let equals = |other| self.are_equal(parts, new, other);
@@ -51,9 +56,12 @@ impl ProgramVersions {
         let (other_rules, other_line) = self.rules_and_line(other)?;
         let has_image = rules.image.is_some();
         let has_same_root = rules.root == other_rules.root;
+        let user_of = |rules: &Preamble| rules.image.as_ref().and_then(|image| image.user.clone());
+        let has_same_settings =
+            rules.env_file == other_rules.env_file && user_of(&rules) == user_of(&other_rules);
         let has_same_inputs = match parts {
             Parts::Code => has_same_root || !has_image,
-            Parts::CodeAndInputs => has_same_root && rules.env_file == other_rules.env_file,
+            Parts::CodeAndInputs => has_same_root && has_same_settings,
         };
         if line != other_line || has_image != other_rules.image.is_some() || !has_same_inputs {
             return Ok(false);
@@ -99,6 +107,8 @@ mod tests {
             ("run 1", "run 1 edition-3 env-file-AA", "run 1 edition-3", true),
             ("run 1 root-AA", "run 1 root-BB edition-3", "run 1 root-AA edition-3", true),
             ("run 1 image root-AA", "run 1 volume-/a root-BB", "run 1 volume-/a root-AA", true),
+            ("run 1 image root-AA", "run 1 root-AA user-7", "run 1 volume-/a root-AA", true),
+            ("run 1 edition-3", "run 2 edition-3", "run 1 edition-4", false),
             ("run 1", "run 2", "run 3", false),
             ("run 1", "move 1", "next 1", false),
             ("run 1", "run 1 env-file-AA", "run 1 env-file-BB", false),

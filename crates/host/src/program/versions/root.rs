@@ -4,8 +4,8 @@
 //!
 //! ```text
 //! DATA/versions/roots/HASH.tar   the archive, which versions share
-//! DATA/versions/roots/HASH/      its files; a cache that is never copied
-//! DATA/versions/roots/HASH.replaced   the next switch deletes those files
+//! DATA/versions/roots/NAME/      its files in one layout; a cache that is never copied
+//! DATA/versions/roots/NAME.replaced   the next switch deletes those files
 //! ```
 //!
 //! | module | job |
@@ -13,6 +13,7 @@
 //! | `flat`, `image` | read the two kinds |
 //! | `layers` | applies an image's layers |
 //! | `tree` | holds a root's entries, and writes them |
+//! | `layout`, `owners` | name the ways to unpack it, and keep an image's owners |
 //! | `lookup` | resolves paths inside a root |
 //! | `replaced` | deletes the files of roots that no longer run |
 //! | `stream`, `entries` | read an archive's bytes and its headers |
@@ -21,7 +22,9 @@ mod entries;
 mod flat;
 pub(crate) mod image;
 mod layers;
+mod layout;
 mod lookup;
+mod owners;
 mod replaced;
 pub(super) mod stored;
 mod stream;
@@ -31,7 +34,10 @@ mod tree;
 
 pub use image::ImageConfig;
 pub(crate) use layers::USER_FILE_BYTES_MAX;
+pub(crate) use layout::{Layout, UnpackedRoot};
 pub(crate) use lookup::{Found, Lookup};
+#[cfg_attr(not(target_arch = "x86_64"), expect(unused_imports))]
+pub(crate) use owners::ImageOwners;
 
 use crate::{
     program::{FilesError, Preamble, files::hash_file},

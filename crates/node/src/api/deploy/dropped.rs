@@ -82,7 +82,23 @@ impl RunningProgram<'_> {
 fn check_data(dropped: &DroppedFiles, discard: &[String]) -> Result<(), Refusal> {
     let stranded = dropped.stranded.outside(discard, NAMED_MAX);
     let shipped = dropped.shipped.outside(discard, NAMED_MAX);
-    refusal(&stranded, &shipped, &dropped.volumes).map_or(Ok(()), Err)
+    let in_home = dropped.in_former_home.outside(discard, NAMED_MAX);
+    let refusal = refusal(&stranded, &shipped, &dropped.volumes);
+    refusal.or_else(|| refusal_of_home(&in_home, dropped.former_user)).map_or(Ok(()), Err)
+}
+
+fn refusal_of_home(paths: &[&Path], former_user: u32) -> Option<Refusal> {
+    if paths.is_empty() {
+        return None;
+    }
+    let detail = format!(
+        "the image's user gets another home, so it may not find this data: {}; keep the user with \
+         --user {former_user}, or first deploy a version whose command moves the data. If the program \
+         finds it anyway, or may lose it, pass {}",
+        list(paths),
+        discard_options(paths)
+    );
+    Some(Refusal::new(409, "deploy-drops-data", detail))
 }
 
 fn refusal(stranded: &[&Path], shipped: &[&Path], volumes: &BTreeSet<String>) -> Option<Refusal> {
@@ -147,6 +163,16 @@ mod tests {
         let refusal = refusal(&[], &["shop.db", "my photos"].map(Path::new), &none).unwrap();
         assert_eq!(refusal.code, "deploy-drops-data");
         assert!(refusal.detail.ends_with("--discard shop.db --discard 'my photos'"), "{refusal:?}");
+    }
+
+    #[test]
+    fn the_refusal_of_another_home_names_the_user_that_keeps_it() {
+        assert_eq!(refusal_of_home(&[], 1000), None);
+        let detail = refusal_of_home(&[Path::new("~/.shop")], 1000).unwrap().detail;
+        assert!(
+            detail.contains("--user 1000") && detail.ends_with("--discard '~/.shop'"),
+            "{detail}"
+        );
     }
 
     #[test]

@@ -5,11 +5,12 @@
 
 use super::{
     DataPaths,
-    folders::{ProgramFolders, Walk},
+    folders::{ProgramFolders, Walk, with_suffix},
 };
 use crate::program::{
     ImageRules, ProgramPlan,
     files::{self, ROOTS},
+    rules::mechanism::AGREED_HOME,
 };
 use quorate_gateway::{Audience, ProgramWarning};
 use std::{
@@ -54,12 +55,33 @@ pub(super) fn stranded_by(
         }
     }
     if writer.is_none() {
-        for name in folders.in_home() {
-            let top = Path::new(HOME).join(name.iter().next().unwrap_or_default());
-            stranded.add(&Path::new(HOME).join(&name), &top);
-        }
+        add_private_home(folders, &mut stranded);
     }
     stranded
+}
+
+fn add_private_home(folders: &ProgramFolders, found: &mut DataPaths) {
+    for name in folders.in_home() {
+        let top = Path::new(HOME).join(name.iter().next().unwrap_or_default());
+        found.add(&Path::new(HOME).join(&name), &top);
+    }
+}
+
+/// Returns the written files that an image sees below the home of an account.
+pub(super) fn in_home(folders: &ProgramFolders, home: &Path) -> DataPaths {
+    let mut found = DataPaths::default();
+    if home == files::user_home(Path::new(AGREED_HOME)) {
+        add_private_home(folders, &mut found);
+    }
+    let folder = home.strip_prefix("/").unwrap_or(home).components().as_path();
+    // An account without a home has `/`, and that gives no prefix of any name.
+    for name in folders.beginning_with(with_suffix(folder, b"/")) {
+        if !folders.is_unchanged(name) {
+            let top = name.ancestors().find(|path| path.parent() == Some(folder));
+            found.add(name, top.unwrap_or(name));
+        }
+    }
+    found
 }
 
 /// The files that a started image has outside its volumes, by their highest folders.

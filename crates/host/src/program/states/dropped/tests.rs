@@ -198,3 +198,20 @@ fn the_status_names_stranded_files_only_to_operators() {
     assert!(named.contains(r#": "up", "~/rows";"#), "{named}");
     assert!(!reason("volume-/data", "ada", Audience::Public).unwrap().contains("ada"));
 }
+
+#[test]
+fn the_home_of_an_account_holds_the_written_files_below_it() {
+    let written = "~/.shop/rows home/node/.shop/rows home/nodes/a data/a";
+    let (fixture, version) = run(("", "home/node/shipped"), written);
+    let shipped = fixture.states.versions().folder(&version).join("files");
+    let folders = ProgramFolders::list(&fixture.plan.home, shipped, None);
+    for (home, expected) in [
+        ("/quorate/home", &["~/.shop/rows"][..]),
+        ("/home/node/", &["home/node/.shop/rows"]),
+        ("/root", &[]),
+        ("/", &[]),
+    ] {
+        let found = stranded::in_home(&folders, Path::new(home));
+        assert_eq!(found.outside(&[], 9), Vec::from_iter(expected.iter().map(Path::new)), "{home}");
+    }
+}

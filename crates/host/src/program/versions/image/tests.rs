@@ -4,9 +4,8 @@ use crate::{
     text::quote_for_shell,
 };
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
-use quorate_types::Digest;
 use serde_json::{Value, json};
-use std::{fs, os::unix::fs::MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use tar::EntryType::{Regular, Symlink};
 
 fn built(process: Value) -> Built {
@@ -38,7 +37,7 @@ fn a_start_follows_the_configuration() {
         "Volumes": { "data/": {}, "/dev/shm": {} },
     }));
     let image = built.image();
-    built.unpack(&image);
+    built.unpack_as(&image, Layout::Container);
     assert_eq!(image.line(Some("a 'b c'")).unwrap(), r#"["/start","a","b c"]"#);
     let rules = preamble(&image, asked(&image, None, &["/Logs//"]).unwrap());
     assert_eq!(Preamble::of_names(&rules.names()).as_ref(), Ok(&rules));
@@ -50,6 +49,38 @@ fn a_start_follows_the_configuration() {
     let volumes = [["Logs", "Logs"], ["data", "srv/shop/data"]]
         .map(|[name, target]| json!({ "name": name, "target": target }));
     assert_eq!(json!(start.folders), json!({ "working": "/srv", "volumes": volumes }));
+}
+
+#[test]
+fn the_user_option_is_inherited_and_1000_keeps_the_user_of_edition_3() {
+    let built = built(json!({ "Cmd": ["serve"], "User": "app" }));
+    let (image, store) = (built.image(), built.store());
+    built.unpack(&image);
+    let deploy = |user: Option<&str>, edition, decided: &[Digest]| {
+        let asked = asked(&image, Some(80), &["none"]).unwrap();
+        let rules = preamble(&image, ImageRules { user: user.map(str::to_owned), ..asked });
+        assert_eq!(Preamble::of_names(&rules.names()).as_ref(), Ok(&rules));
+        let command = Preamble { edition, ..rules }.join(&image.line(None).unwrap());
+        let added = store.add_deployed(&command, None, decided);
+        added.map(|(version, _is_new)| version).map_err(|error| error.to_string())
+    };
+    let seen = |version: Digest| {
+        let (id, account_home) = store.account_of(&version).unwrap();
+        let command = store.rules_of(&version).unwrap().join(r#"["a"]"#);
+        let home = store.prepare_inputs(&command).unwrap().variables.remove("HOME").unwrap();
+        format!("{id} {} {home}", account_home.display())
+    };
+    let older = deploy(None, 3, &[]).unwrap();
+    assert_eq!(seen(older), "1000 /quorate/home /home/app");
+    assert_eq!(seen(deploy(Some("1000"), 4, &[older]).unwrap()), seen(older));
+    let root = deploy(Some("root"), 4, &[]).unwrap();
+    assert_eq!(seen(deploy(None, 4, &[root]).unwrap()), "0 /root /root");
+    assert_eq!(seen(deploy(Some("none"), 4, &[root]).unwrap()), "472 /home/app /home/app");
+    for (user, edition, cause) in
+        [("App", 4, "no user"), ("a:b:c", 4, "--user takes"), ("app", 3, "needs edition 4")]
+    {
+        assert!(deploy(Some(user), edition, &[]).unwrap_err().contains(cause), "{cause}");
+    }
 }
 
 #[test]
@@ -94,7 +125,7 @@ fn options_that_do_not_fit_are_refused_with_the_remedy() {
 fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
     let (built, late) = (built(json!({ "Cmd": ["serve"] })), built(json!({ "Cmd": ["serve"] })));
     let (image, store) = (built.image(), built.store());
-    built.unpack(&image);
+    built.unpack_as(&image, Layout::Container);
     late.unpack(&image);
     let deploy = |store: &ProgramVersions, port, volumes: &[&str], decided: &[Digest]| {
         let rules = preamble(&image, asked(&image, port, volumes).unwrap());
@@ -124,7 +155,7 @@ fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
 fn a_volume_is_filled_once_and_never_through_a_link() {
     let (built, home) = (built(Value::Null), tempfile::tempdir().unwrap());
     let (image, home) = (built.image(), home.path());
-    built.unpack(&image);
+    built.unpack_as(&image, Layout::Container);
     let fill = |volumes: &[&str], is_deployed| {
         let rules = preamble(&image, asked(&image, Some(80), volumes).unwrap());
         ImageStart::of(&built.store(), &rules, r#"["a"]"#)?.unwrap().fill_volumes(

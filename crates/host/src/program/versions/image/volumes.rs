@@ -15,7 +15,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, Permissions},
     io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -139,7 +139,12 @@ impl Volume {
                 fs::create_dir_all(&copy)?;
                 self.copy_missing(&entry.path(), work, &name)?;
             } else if !exists {
-                copy_entry(&entry.path(), &copy)?;
+                if original.file_type().is_fifo() {
+                    files::make_pipe(&copy)?;
+                    fs::set_permissions(&copy, original.permissions())?;
+                } else {
+                    copy_entry(&entry.path(), &copy)?;
+                }
                 files::set_exact_time(&copy, (original.mtime(), 0))?;
             }
         }
@@ -192,7 +197,7 @@ impl ImageRules {
                 ));
             }
         }
-        Ok(Self { port, volumes })
+        Ok(Self { port, volumes, user: None })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reads the headers of a tar archive that nobody trusts.
 
+use crate::program::rules::user::Owner;
 use std::{
     cell::Cell,
     io::{self, Read, Seek, SeekFrom},
@@ -26,7 +27,9 @@ pub(super) enum Content {
     },
     Link(PathBuf),
     HardLink(PathBuf),
-    /// A device or a pipe, which no root gets.
+    /// A named pipe, which only an image of edition 4 gets.
+    Pipe,
+    /// A device, which no root gets.
     Special,
 }
 
@@ -37,6 +40,7 @@ pub(super) struct Entry {
     pub(super) content: Content,
     pub(super) mode: u32,
     pub(super) time: i64,
+    pub(super) owner: Owner,
 }
 
 /// All entries of an archive, in their order.
@@ -135,6 +139,9 @@ fn describe(entry: &tar::Entry<'_, impl Read>) -> io::Result<Entry> {
         return refuse("it has a sparse file; pack it without --sparse");
     }
     let target = entry.link_name()?.unwrap_or_default();
+    // Some archivers leave these fields empty.
+    let id = |field: io::Result<u64>| field.ok().and_then(|id| id.try_into().ok()).unwrap_or(0);
+    let owner = Owner { user: id(header.uid()), group: id(header.gid()) };
     let content = match header.entry_type() {
         EntryType::Directory => Content::Folder,
         EntryType::Regular | EntryType::Continuous => {
@@ -145,8 +152,9 @@ fn describe(entry: &tar::Entry<'_, impl Read>) -> io::Result<Entry> {
         }
         EntryType::Symlink => return refuse(format!("its link {path:?} has no valid target")),
         EntryType::Link => Content::HardLink(relative(&target)?),
-        _ => return Ok(Entry { path, content: Content::Special, mode: 0, time: 0 }),
+        EntryType::Fifo if header.mtime().is_ok() && header.mode().is_ok() => Content::Pipe,
+        _ => return Ok(Entry { path, content: Content::Special, mode: 0, time: 0, owner }),
     };
     let time = i64::try_from(header.mtime().map_err(unquoted)?).unwrap_or(0);
-    Ok(Entry { path, content, mode: header.mode().map_err(unquoted)?, time })
+    Ok(Entry { path, content, mode: header.mode().map_err(unquoted)?, time, owner })
 }

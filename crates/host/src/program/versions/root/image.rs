@@ -15,6 +15,7 @@ pub use config::ImageConfig;
 use super::{
     entries::{BYTES_MAX, Entries, damaged, refuse},
     layers,
+    layout::Layout,
     stream::Section,
     tree::Tree,
 };
@@ -22,11 +23,15 @@ use manifest::Manifest;
 use quorate_types::Digest;
 use source::Source;
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, BufWriter, Write},
     path::Path,
     thread,
 };
+
+/// The two parts of an unpacked image, unless it has the old layout.
+pub(super) const FILES_FOLDER: &str = "files";
+pub(super) const OWNERS_FILE: &str = "owners";
 
 /// One image in a file or a folder. Its layers are not checked yet.
 pub(super) struct ImageFile {
@@ -130,24 +135,29 @@ impl ImageFile {
     }
 
     /// Creates the folder `to` from the stored form. After an error, it must not be used.
-    pub(super) fn unpack(&self, to: &Path) -> io::Result<()> {
+    pub(super) fn unpack(&self, to: &Path, layout: Layout) -> io::Result<()> {
         // Hashing takes about as long as writing, and any tree is safe to write.
         thread::scope(|scope| {
             let checking = thread::Builder::new().spawn_scoped(scope, || self.check_stored())?;
-            let written = self.write(to);
+            let written = self.write(to, layout);
             checking.join().unwrap_or_else(|_| Err(damaged())).and(written)
         })
     }
 
-    fn write(&self, to: &Path) -> io::Result<()> {
+    fn write(&self, to: &Path, layout: Layout) -> io::Result<()> {
         let Source::Archive { file, .. } = &self.source else { return Err(damaged()) };
-        let mut tree = Tree::default();
+        let mut tree = if layout == Layout::Old { Tree::default() } else { Tree::with_pipes() };
         for number in 0..self.manifest.layers.len() {
             let layer = self.layer(number)?;
             let (start, length) = (layer.start, layer.length);
             layers::apply(&mut tree, Entries::read(layer, length)?.all, start)?;
         }
-        layers::complete(&mut tree, file)?;
-        tree.write(file, to)
+        layers::complete(&mut tree, file, layout)?;
+        if layout == Layout::Old {
+            return tree.write(file, to);
+        }
+        fs::create_dir(to)?;
+        tree.owners().write(&to.join(OWNERS_FILE))?;
+        tree.write(file, &to.join(FILES_FOLDER))
     }
 }

@@ -11,6 +11,7 @@
 
 use super::{
     entries::{Content, Entry},
+    layout::Layout,
     lookup::{Found, Lookup as _},
     tree::Tree,
 };
@@ -55,7 +56,7 @@ pub(super) fn apply(tree: &mut Tree, entries: Vec<Entry>, start: u64) -> io::Res
         .into_iter()
         .partition(|entry| entry.path.iter().any(|name| hidden_name(name).is_some()));
     hide(tree, &whiteouts, &entries)?;
-    for Entry { path, content, mode, time } in entries {
+    for Entry { path, content, mode, time, owner } in entries {
         let path = place(tree, &path)?;
         let content = match content {
             Content::File { offset, length } => Content::File { offset: start + offset, length },
@@ -63,10 +64,11 @@ pub(super) fn apply(tree: &mut Tree, entries: Vec<Entry>, start: u64) -> io::Res
             other => other,
         };
         let was_folder = matches!(tree.find(&path), Found::Folder);
-        if was_folder != matches!(content, Content::Folder) || matches!(content, Content::Special) {
+        let is_special = matches!(content, Content::Pipe | Content::Special);
+        if was_folder != matches!(content, Content::Folder) || is_special {
             tree.remove(&path);
         }
-        tree.add(Entry { path, content, mode, time })?;
+        tree.add(Entry { path, content, mode, time, owner })?;
     }
     Ok(())
 }
@@ -94,8 +96,8 @@ fn hide(tree: &mut Tree, whiteouts: &[Entry], entries: &[Entry]) -> io::Result<(
     Ok(())
 }
 
-/// Adds what a container's runtime would: mount points, `/tmp`, host names, and the agreed user.
-pub(super) fn complete(tree: &mut Tree, archive: &File) -> io::Result<()> {
+/// Adds what a container's runtime would: mount points, `/tmp`, host names, and users.
+pub(super) fn complete(tree: &mut Tree, archive: &File, layout: Layout) -> io::Result<()> {
     for folder in RESERVED_FOLDERS.map(Path::new) {
         tree.remove(folder);
         tree.add_folder(folder.to_owned())?;
@@ -106,7 +108,13 @@ pub(super) fn complete(tree: &mut Tree, archive: &File) -> io::Result<()> {
     }
     for (path, usual) in USER_FILES {
         let text = match tree.open(archive, Path::new(path))? {
+            Some(_) if layout == Layout::Container => continue,
             Some(own) => with_agreed_id(own.into_bytes(USER_FILE_BYTES_MAX)?, usual),
+            None if layout == Layout::Container => usual
+                .split_inclusive('\n')
+                .filter(|line| !has_agreed_id(line))
+                .flat_map(str::bytes)
+                .collect(),
             None => usual.into(),
         };
         tree.generate(place(tree, Path::new(path))?, text)?;
@@ -115,14 +123,19 @@ pub(super) fn complete(tree: &mut Tree, archive: &File) -> io::Result<()> {
     tree.generate(place(tree, Path::new(path))?, text)
 }
 
+fn has_agreed_id(line: &str) -> bool {
+    line.split(':').nth(2) == Some(&AGREED_ID.to_string())
+}
+
 /// Appends the agreed user's or group's line of the `usual` file, unless that id has a name.
 fn with_agreed_id(mut text: Vec<u8>, usual: &str) -> Vec<u8> {
-    let has_id = |line: &&str| line.split(':').nth(2) == Some(&AGREED_ID.to_string());
-    if !String::from_utf8_lossy(&text).lines().any(|line| has_id(&line)) {
+    if !String::from_utf8_lossy(&text).lines().any(has_agreed_id) {
         if text.last().is_some_and(|last| *last != b'\n') {
             text.push(b'\n');
         }
-        text.extend(usual.split_inclusive('\n').filter(has_id).flat_map(str::bytes));
+        text.extend(
+            usual.split_inclusive('\n').filter(|line| has_agreed_id(line)).flat_map(str::bytes),
+        );
     }
     text
 }

@@ -21,7 +21,8 @@ const MARK_EXTENSION: &str = "replaced";
 impl ProgramVersions {
     /// Follows a switch from one version to another, or to the same.
     pub(crate) fn drop_replaced_roots(&self, versions: [&Digest; 2]) {
-        let [old, new] = versions.map(|version| self.rules_of(version)?.root_hash());
+        let [old, new] =
+            versions.map(|version| Some(self.rules_of(version)?.unpacked_root()?.name()));
         if let Err(error) = self.roots().drop_and_mark(old, new) {
             info!(%error, "the files of a replaced root stay");
         }

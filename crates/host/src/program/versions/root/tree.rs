@@ -6,9 +6,13 @@
 use super::{
     entries::{Content, Entries, Entry, check_count, damaged, refuse},
     lookup::{Found, Lookup},
+    owners::ImageOwners,
     stream::Section,
 };
-use crate::program::files::set_exact_time;
+use crate::program::{
+    files::{make_pipe, set_exact_time},
+    rules::user::Owner,
+};
 use std::{
     collections::BTreeMap,
     fs::{self, File, Permissions},
@@ -34,6 +38,7 @@ enum Kind {
     },
     Link(PathBuf),
     Generated(Vec<u8>),
+    Pipe,
 }
 
 #[derive(Clone, Debug)]
@@ -41,9 +46,11 @@ struct Node {
     kind: Kind,
     mode: u32,
     time: i64,
+    owner: Owner,
 }
 
-const FOLDER: Node = Node { kind: Kind::Folder, mode: 0o755, time: 0 };
+const FOLDER: Node =
+    Node { kind: Kind::Folder, mode: 0o755, time: 0, owner: Owner { user: 0, group: 0 } };
 
 /// Entries by their relative paths. A folder comes directly before its entries.
 #[derive(Debug)]
@@ -51,11 +58,16 @@ pub(super) struct Tree {
     nodes: BTreeMap<PathBuf, Node>,
     /// About how many bytes of paths were looked up.
     effort: AtomicUsize,
+    has_pipes: bool,
 }
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { nodes: [(PathBuf::new(), FOLDER)].into(), effort: AtomicUsize::new(0) }
+        Self {
+            nodes: [(PathBuf::new(), FOLDER)].into(),
+            effort: AtomicUsize::new(0),
+            has_pipes: false,
+        }
     }
 }
 
@@ -66,12 +78,17 @@ impl Lookup for Tree {
             None => Found::Nothing,
             Some(Kind::Folder) => Found::Folder,
             Some(Kind::Link(target)) => Found::Link(target.clone()),
-            Some(Kind::File { .. } | Kind::Generated(_)) => Found::File,
+            Some(Kind::File { .. } | Kind::Generated(_) | Kind::Pipe) => Found::File,
         }
     }
 }
 
 impl Tree {
+    /// Returns an empty tree that keeps named pipes.
+    pub(super) fn with_pipes() -> Self {
+        Self { has_pipes: true, ..Self::default() }
+    }
+
     /// Returns the tree of one plain archive.
     pub(super) fn of(entries: Entries) -> io::Result<Self> {
         let mut tree = Self::default();
@@ -80,7 +97,10 @@ impl Tree {
     }
 
     /// Adds an entry with its folders. A later file replaces an earlier one.
-    pub(super) fn add(&mut self, Entry { path, content, mode, time }: Entry) -> io::Result<()> {
+    pub(super) fn add(
+        &mut self,
+        Entry { path, content, mode, time, owner }: Entry,
+    ) -> io::Result<()> {
         let kind = match content {
             Content::Folder => Kind::Folder,
             Content::File { offset, length } => Kind::File { offset, length },
@@ -89,9 +109,10 @@ impl Tree {
                 Some(first) if first.kind != Kind::Folder => first.kind.clone(),
                 _ => return refuse(format!("its hard link {path:?} leads to none of its files")),
             },
-            Content::Special => return Ok(()),
+            Content::Pipe if self.has_pipes => Kind::Pipe,
+            Content::Pipe | Content::Special => return Ok(()),
         };
-        self.insert(path, Node { kind, mode, time })
+        self.insert(path, Node { kind, mode, time, owner })
     }
 
     fn note_lookup(&self, path: &Path) {
@@ -108,7 +129,7 @@ impl Tree {
 
     /// Adds a file with this text.
     pub(super) fn generate(&mut self, path: PathBuf, text: impl Into<Vec<u8>>) -> io::Result<()> {
-        self.insert(path, Node { kind: Kind::Generated(text.into()), mode: 0o644, time: 0 })
+        self.insert(path, Node { kind: Kind::Generated(text.into()), mode: 0o644, ..FOLDER })
     }
 
     pub(super) fn add_folder(&mut self, path: PathBuf) -> io::Result<()> {
@@ -165,6 +186,14 @@ impl Tree {
         }
     }
 
+    pub(super) fn owners(&self) -> ImageOwners {
+        let mut owners = ImageOwners::default();
+        for (path, node) in &self.nodes {
+            owners.add(path, node.owner, matches!(node.kind, Kind::File { .. }));
+        }
+        owners
+    }
+
     /// Creates the folder `to`. Entries keep their times, which Python's compiled files depend on.
     pub(super) fn write(&self, mut archive: &File, to: &Path) -> io::Result<()> {
         let mut written = BTreeMap::new();
@@ -173,6 +202,7 @@ impl Tree {
             match &node.kind {
                 Kind::Folder => fs::create_dir(path)?,
                 Kind::Link(target) => symlink(target, path)?,
+                Kind::Pipe => make_pipe(&path)?,
                 Kind::Generated(text) => {
                     _ = io::copy(&mut text.as_slice(), &mut File::create_new(path)?)?
                 }
@@ -189,7 +219,7 @@ impl Tree {
                 }
             }
         }
-        for (name, Node { kind, mode, time }) in &self.nodes {
+        for (name, Node { kind, mode, time, .. }) in &self.nodes {
             // The owner must be able to read and to remove everything.
             let (path, owner) = (to.join(name), if *kind == Kind::Folder { 0o700 } else { 0o400 });
             if !matches!(kind, Kind::Link(_)) {
@@ -207,7 +237,13 @@ mod tests {
 
     #[test]
     fn a_layer_is_refused_once_its_lookups_exceed_the_effort() {
-        let folder = || Entry { path: "a/b".into(), content: Content::Folder, mode: 0, time: 0 };
+        let folder = || Entry {
+            path: "a/b".into(),
+            content: Content::Folder,
+            mode: 0,
+            time: 0,
+            owner: Owner::default(),
+        };
         let results = [1, 100].map(|count| {
             let mut tree = Tree { effort: AtomicUsize::new(EFFORT_MAX - 1_000), ..Tree::default() };
             crate::program::versions::root::layers::apply(

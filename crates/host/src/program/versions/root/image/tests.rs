@@ -4,6 +4,7 @@ use crate::program::{
     versions::{
         ProgramVersions,
         root::{
+            Layout, UnpackedRoot,
             entries::BYTES_MAX,
             platform,
             tests::{Entry, pack},
@@ -20,7 +21,7 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
-use tar::EntryType::{Directory, Link, Regular, Symlink};
+use tar::EntryType::{Directory, Fifo, Link, Regular, Symlink};
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -114,10 +115,15 @@ impl Built {
     }
 
     /// Stores and unpacks an image, and returns its folder.
-    pub(crate) fn unpack(&self, Image { archive, .. }: &Image) -> PathBuf {
+    pub(crate) fn unpack(&self, image: &Image) -> PathBuf {
+        self.unpack_as(image, Layout::Old)
+    }
+
+    pub(crate) fn unpack_as(&self, Image { archive, .. }: &Image, layout: Layout) -> PathBuf {
+        let root = UnpackedRoot { id: archive.id, layout };
         self.store().roots().add(archive.id, &archive.path).unwrap();
-        self.store().roots().unpack(archive.id).unwrap();
-        self.store().roots().folder(&archive.id.hash())
+        self.store().roots().unpack(root).unwrap();
+        self.store().roots().files(root)
     }
 }
 
@@ -257,6 +263,23 @@ fn layers_follow_links_inside_the_image_and_keep_its_users() {
 }
 
 #[test]
+fn each_layout_has_its_own_users_and_only_the_old_one_lacks_pipes() {
+    let layer = [(Regular, "etc/passwd", "app:x:472:472::/app:/bin/sh\n"), (Fifo, "run/log", "")];
+    let built = Built::new(Value::Null, &[&layer]);
+    let image = built.image();
+    let roots = [Layout::Old, Layout::Container, Layout::WithAgreedUser]
+        .map(|layout| built.unpack_as(&image, layout));
+    for name in ["etc/passwd", "etc/group"] {
+        let has_user =
+            |root: &PathBuf| fs::read_to_string(root.join(name)).unwrap().contains("1000");
+        assert_eq!(roots.each_ref().map(has_user), [true, false, true]);
+    }
+    assert_eq!(roots.each_ref().map(|root| root.join("run/log").exists()), [false, true, true]);
+    built.store().roots().remove_unpacked(image.archive.id).unwrap();
+    assert!(!roots.iter().any(|root| root.exists()));
+}
+
+#[test]
 fn a_stored_image_that_has_changed_is_not_unpacked() {
     let built = Built::new(Value::Null, &[&[(Regular, "a", "price 100")]]);
     let (image, store) = (built.image(), built.store());
@@ -265,7 +288,8 @@ fn a_stored_image_that_has_changed_is_not_unpacked() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[2 * 512] ^= 1;
     fs::write(&path, bytes).and_then(|()| fs::remove_dir_all(&root)).unwrap();
-    assert!(store.roots().unpack(id).unwrap_err().to_string().contains("layer 1 was changed"));
+    let root = UnpackedRoot { id, layout: Layout::Old };
+    assert!(store.roots().unpack(root).unwrap_err().to_string().contains("layer 1 was changed"));
     assert!(!root.exists() && id.check(&path).is_err());
 }
 
@@ -362,6 +386,6 @@ impl Built {
         let path = self.folder.path().join("image");
         fs::write(&path, archive(&self.docker())).unwrap();
         let id = sha256(self.config.to_string().as_bytes());
-        super::ImageFile::open_stored(&path, &id).unwrap().unpack(to).is_ok()
+        super::ImageFile::open_stored(&path, &id).unwrap().unpack(to, Layout::Old).is_ok()
     }
 }
