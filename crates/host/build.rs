@@ -1,12 +1,11 @@
 //! Compiles the code that runs inside a traced program: the vDSO through which it reads the agreed
-//! clock, and the library that repeats the tracer's answers.
+//! clock, the library that repeats the tracer's answers, and the reaper of an image.
 
 use std::{env, error::Error, fs, path::PathBuf, process::Command};
 
-const FLAGS: [&str; 8] = [
+const FLAGS: [&str; 7] = [
     "-O2",
     "-fPIC",
-    "-shared",
     "-nostdlib",
     "-s",
     "-fno-stack-protector",
@@ -14,10 +13,11 @@ const FLAGS: [&str; 8] = [
     "-Wl,--hash-style=both,--build-id=none,--no-undefined",
 ];
 
-const VDSO: [&str; 2] = ["-Wl,-T,vdso/vdso.ld,-soname,linux-vdso.so.1", "vdso/vdso.c"];
+const VDSO: [&str; 3] = ["-shared", "-Wl,-T,vdso/vdso.ld,-soname,linux-vdso.so.1", "vdso/vdso.c"];
 
 /// A cancelled thread unwinds through the library, so it needs those tables.
-const LIBRARY: [&str; 10] = [
+const LIBRARY: [&str; 11] = [
+    "-shared",
     "-ffreestanding",
     "-fvisibility=hidden",
     "-fasynchronous-unwind-tables",
@@ -30,14 +30,18 @@ const LIBRARY: [&str; 10] = [
     "answers/start.c",
 ];
 
+const REAPER: [&str; 3] = ["-static", "-Wl,-z,noexecstack", "reaper/reaper.c"];
+
 fn main() -> Result<(), Box<dyn Error>> {
-    compile("vdso", &VDSO)?;
-    compile("answers", &LIBRARY)
+    compile("vdso.so", &VDSO)?;
+    compile("reaper", &REAPER)?;
+    compile("answers.so", &LIBRARY)
 }
 
+/// Builds a file from the folder of the same name.
 fn compile(name: &str, arguments: &[&str]) -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed={name}");
-    let image = PathBuf::from(env::var("OUT_DIR")?).join(name).with_extension("so");
+    println!("cargo::rerun-if-changed={}", name.trim_end_matches(".so"));
+    let image = PathBuf::from(env::var("OUT_DIR")?).join(name);
     if env::var("CARGO_CFG_TARGET_ARCH")? != "x86_64" {
         // Only x86-64 has the tracer.
         return Ok(fs::write(image, "")?);

@@ -13,7 +13,7 @@
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
 //! | `machine` | checks that this machine offers what a version needs |
-//! | `guard`, `supervisor` | run the processes around the program |
+//! | `guard`, `supervisor`, `first` | run the processes around the program |
 //! | `ordered_stop`, `ending` | stop it in order, and decide on each step |
 //! | `old_stop`, `stop` | stop an older edition, and say whether a program has saved |
 //! | `environment`, `launch`, `descriptors` | give it its variables and its limit on open files |
@@ -24,6 +24,7 @@ mod descriptors;
 mod ending;
 pub(super) mod environment;
 mod filter;
+mod first;
 pub(super) mod guard;
 mod kernel;
 pub(super) mod launch;
@@ -206,7 +207,9 @@ impl Sandbox {
         if self.kernel.has_mounts() {
             let further =
                 if self.image.is_some() { overlay::CAPABILITY } else { CapabilitySet::empty() };
-            mounts::prepare(self.kernel.pids, self.maps_user(), further)
+            // Otherwise init makes that namespace, and stays outside it.
+            let pids = self.kernel.pids && !self.behaviour.is_process_one;
+            mounts::prepare(pids, self.maps_user(), further)
         } else {
             Ok(())
         }
@@ -221,7 +224,12 @@ impl Sandbox {
         let filters = self.kernel.seccomp.then(compile).transpose()?;
         if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
             mounts::name_host()?;
-            overlay::enter(&access, &self.home, (root, &image.volumes))?;
+            overlay::enter(
+                &access,
+                &self.home,
+                (root, &image.volumes),
+                self.behaviour.is_process_one,
+            )?;
             std::fs::create_dir_all(&image.working)
                 .and_then(|()| env::set_current_dir(&image.working))
                 .map_err(mounts::context("the image's working folder"))?;

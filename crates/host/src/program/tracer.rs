@@ -15,6 +15,7 @@
 //! | `library` | tells the preloaded library what it may repeat |
 //! | `go` | edits Go's runtime |
 //! | `processes`, `family` | follow its processes, and know who has forked whom |
+//! | `first` | lets an image's process 1 end like any other |
 //! | `keepers` | finds the processes that can hold data |
 //! | `deaths`, `crashes` | notice that the machine has killed a process, or a server has crashed |
 //! | `stopping` | judges the exits during a stop |
@@ -32,6 +33,7 @@ mod deaths;
 mod devices;
 mod family;
 mod filter;
+mod first;
 mod go;
 mod identities;
 mod keepers;
@@ -304,13 +306,16 @@ impl Tracer {
 
     /// Edits the auxiliary vector of a new process image. The kernel's vDSO has the real time.
     fn start_image(&mut self, thread: Thread) -> Option<()> {
-        self.is_running = true;
         // A thread that is not its process's first has just lost its former id.
         let former = Thread(Pid::from_raw(ptrace::getevent(thread.0).ok()? as i32));
         if former != thread {
             self.clock.forget(former);
             self.processes.family.remove(former);
         }
+        if self.processes.process_one_of(thread).is_some_and(|one| !one.on_exec()) {
+            return None;
+        }
+        self.is_running = true;
         self.with_users(|users| users.on_exec(thread.0.as_raw()));
         let stack = ptrace::getregs(thread.0).ok()?.rsp;
         let [count] = thread.read_words(stack)?;
@@ -319,7 +324,11 @@ impl Tracer {
             at += 8;
         }
         for at in (at + 8..).step_by(16) {
-            match thread.read_words(at)? {
+            let entry = thread.read_words(at)?;
+            if let Some(process_one) = self.processes.process_one_of(thread) {
+                process_one.on_entry(at, entry);
+            }
+            match entry {
                 [libc::AT_NULL, _] => break,
                 [libc::AT_SYSINFO_EHDR, address] => {
                     thread.write_words(at, [libc::AT_IGNORE, 0])?;
@@ -363,6 +372,9 @@ impl Tracer {
         let libc::user_regs_struct { orig_rax, rdi, rsi, rdx, r10, r8, r9, .. } = registers;
         let (number, arguments) = (orig_rax.cast_signed(), [rdi, rsi, rdx, r10, r8, r9]);
         let call = SystemCall { thread, number, arguments };
+        if self.processes.retire_at_exit(&call).is_some() {
+            return Some(());
+        }
         let action = self.processes.handle(&call).or_else(|| self.answer(&call))?;
         match action {
             Action::Return(value) => {
@@ -384,7 +396,8 @@ impl Tracer {
     }
 
     fn answer(&mut self, call: &SystemCall) -> Option<Action> {
-        if call.thread.0.as_raw() == self.init || !self.is_running {
+        let is_ours = call.thread.0.as_raw() == self.init || self.processes.is_reaper(call.thread);
+        if is_ours || !self.is_running {
             return None;
         }
         (self.clock.handle(call))

@@ -1,6 +1,12 @@
 //! An image behaves as in its container, from edition 4 on.
 
-use crate::{image::TestImage, stops::checkpoint};
+use crate::{
+    block_on,
+    image::TestImage,
+    stops::{checkpoint, has_saved},
+};
+use quorate_host::program::Program;
+use rustix::io::{FdFlags, fcntl_setfd};
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 pub(crate) fn an_image_has_its_users_and_owners_and_only_one_capability() {
@@ -40,4 +46,53 @@ pub(crate) fn root_cannot_write_to_the_machine_and_a_checkpoint_keeps_its_closed
     let kept = image.site.path("data/versions/kept-9/work/data/closed");
     assert_eq!(fs::read_to_string(kept).unwrap(), "rows\nmore\n");
     assert_eq!(image.site.path("open/file").metadata().unwrap().size(), 0);
+}
+
+pub(crate) fn the_entrypoint_is_process_1_and_inherits_nothing_of_the_machine() {
+    let script = r#"sh -c 'echo "<$PPID $$>" >/proc/1/fd/1'; cd /proc/1/fd; echo "<" * ">"
+        chmod 666 /proc/1/fd/0 || echo "<read-only>""#;
+    let Some(image) = TestImage::new(script, &[]) else { return };
+    let leaked = fs::File::open(image.site.keys()).unwrap();
+    fcntl_setfd(&leaked, FdFlags::empty()).unwrap();
+    let output = image.run();
+    // The shell has its script as 10, and the listing as 3.
+    for expected in ["<1 2>", "< 0 1 10 1000 1001 2 3 999 >", "<read-only>"] {
+        assert!(output.contains(expected), "{output}");
+    }
+}
+
+pub(crate) fn the_end_of_process_1_lets_the_others_save_and_still_counts() {
+    for (script, is_kept) in [
+        ("server 80 out & wait", true),
+        ("server 80 out & trap 'exit 0' TERM; wait", true),
+        ("server 80 out & trap 'trap - TERM; kill $$' TERM; wait; sleep 600", true),
+        ("server 81 out & exec server 80", true),
+        ("server 80 out & trap 'exit 3' TERM; wait", false),
+        ("server 80 out & trap 'kill -SEGV $$' TERM; wait; sleep 600", false),
+    ] {
+        let Some(image) = TestImage::new(script, &["server"]) else { return };
+        assert_eq!(checkpoint(image.plan()).is_ok(), is_kept, "{script}");
+        assert_eq!(has_saved(&image.site, "data/out"), is_kept, "{script}");
+    }
+}
+
+pub(crate) fn a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it() {
+    for (script, expected) in [
+        ("kill -TERM 1; kill -ABRT 1; sleep 600", "\"start\" ended with signal: 6"),
+        ("sleep 600 & exit 3", "output:\n(ended with exit status: 3)"),
+    ] {
+        let Some(image) = TestImage::new(script, &[]) else { return };
+        let output = image.run();
+        assert!(output.contains(expected), "{output}");
+    }
+    let script =
+        "cat /bin/sleep >/tmp/victim; chmod +x /tmp/victim; /tmp/victim 600 & exec server 80";
+    let Some(image) = TestImage::new(script, &["server"]) else { return };
+    let mut program = Program::new(image.plan());
+    let ended = block_on(async {
+        program.restart().await.unwrap();
+        crate::deaths::kill_victim();
+        program.wait().await.to_string()
+    });
+    assert!(ended.contains("the machine ended the process \"victim\""), "{ended}");
 }

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 use std::fs;
 
 /// Kills the descendant of this process that has named itself `victim`.
-fn kill_victim() {
+pub(crate) fn kill_victim() {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let mut ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let is_victim = |id: &i32| {

@@ -90,6 +90,9 @@ fn main() {
         containers::an_image_has_its_users_and_owners_and_only_one_capability
         containers::an_image_decides_on_its_surroundings_from_edition_4_on
         containers::root_cannot_write_to_the_machine_and_a_checkpoint_keeps_its_closed_file
+        containers::the_entrypoint_is_process_1_and_inherits_nothing_of_the_machine
+        containers::the_end_of_process_1_lets_the_others_save_and_still_counts
+        containers::a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it
         a_daemon_gets_its_signal_after_the_program_has_exited
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives

@@ -18,6 +18,8 @@ pub(crate) struct Behaviour {
     pub(crate) has_users: bool,
     /// Whether its image alone decides on the time zone, the locale and the temporary folder.
     pub(crate) has_own_surroundings: bool,
+    /// Whether its entrypoint is process 1 of its namespace, instead of init.
+    pub(crate) is_process_one: bool,
 }
 
 impl Behaviour {
@@ -33,6 +35,7 @@ impl Behaviour {
             finds_keepers: is_container,
             has_users: is_container,
             has_own_surroundings: is_container,
+            is_process_one: is_container,
         }
     }
 }

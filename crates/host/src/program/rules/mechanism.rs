@@ -9,6 +9,9 @@ pub(crate) const AGREED_PORT: u16 = 40_000;
 /// The path at which every program with namespaces finds its private folder.
 pub(crate) const AGREED_HOME: &str = "/quorate";
 
+/// Where an image finds the program that replaces its process 1 during a stop.
+pub(crate) const REAPER_PATH: &str = "/quorate/reaper";
+
 const APPARMOR_SWITCH: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
 
 /// One way to make the instances of a program agree.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! replica --pipe--> guard --pipe--> init (in the sandbox) --> sh -c LINE, and its descendants
+//! replica --pipe--> guard --pipe--> init --> an image's process 1 (in the sandbox), from edition 4
 //! ```
 //!
 //! The guard and init each kill all their descendants when their child exits or their pipe closes.
@@ -12,7 +13,7 @@
 //! those if it traces a program of edition 4 or later. Otherwise the program's parent does.
 
 use super::{
-    Probe, Sandbox, descriptors, launch,
+    Probe, Sandbox, descriptors, first, launch, mounts,
     old_stop::OldStop,
     stop::Stopped,
     supervisor::{self, Ended, StopRules, supervise},
@@ -51,8 +52,10 @@ const INIT_GRACE: Duration = Duration::from_millis(500);
 pub(crate) enum ProcessRole {
     /// The guard. It has no sandbox if the system cannot confine a program.
     Guard(GuardedJob, Option<Sandbox>),
-    /// The first process in a sandbox, or below the tracer.
+    /// The parent of the program, in its sandbox or below the tracer.
     Init(GuardedJob, Option<Sandbox>),
+    /// The process that becomes an image's entrypoint, as process 1.
+    First(GuardedJob, Sandbox),
     /// A probe of a kernel feature.
     Probe(Probe),
 }
@@ -80,6 +83,21 @@ pub(crate) struct GuardedJob {
 }
 
 impl GuardedJob {
+    /// Sets this process's limits, and returns the program's command. It must be confined by now.
+    pub(super) fn prepare_program(&self) -> io::Result<Command> {
+        self.descriptors.into_iter().try_for_each(descriptors::set_limit)?;
+        let shell = ["sh", "-c", &self.line].map(str::to_owned);
+        let words = self.image.as_ref().map_or(&shell[..], |image| &image.words);
+        let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::null());
+        launch::unpack(&mut command)?;
+        if let Some(library) = &self.library {
+            preload::add_to(&mut command, library);
+        }
+        Ok(command)
+    }
+
     fn stop_signal(&self) -> i32 {
         self.image.as_ref().map_or(libc::SIGTERM, |image| image.stop_signal)
     }
@@ -136,7 +154,8 @@ pub fn guarded_command(line: String, lock: PathBuf) -> io::Result<tokio::process
 pub fn run_program(role: &str) -> Result<Infallible, String> {
     let result = match serde_json::from_str(role).map_err(|error| error.to_string())? {
         ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
-        ProcessRole::Init(job, sandbox) => init(&job, sandbox.as_ref()),
+        ProcessRole::Init(job, sandbox) => init(job, sandbox),
+        ProcessRole::First(job, sandbox) => first::run(&job, &sandbox),
         ProcessRole::Probe(probe) => {
             let outcome = probe.run();
             let code = i32::from(outcome.is_err());
@@ -162,7 +181,7 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
         fix_addresses()?;
     }
     let stopped = match (sandbox, job.traced.clone()) {
-        (None, None) => run_shell(&job)?,
+        (None, None) => run_to_end(job.prepare_program()?, job.stop_of_program())?,
         (sandbox, traced) => {
             // Without the file, the program is slower but gets the same times.
             let clock =
@@ -198,34 +217,30 @@ pub(crate) fn fix_addresses() -> io::Result<()> {
     Ok(personality::set(personality::get()? | Persona::ADDR_NO_RANDOMIZE).map(drop)?)
 }
 
-fn init(job: &GuardedJob, sandbox: Option<&Sandbox>) -> io::Result<Infallible> {
+fn init(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     // The program gets neither the guard's process group nor the operator's terminal.
     setsid()?;
     let lock = File::open(&job.lock)?;
     flock(&lock, FlockOperation::LockShared)?;
     // Nobody can begin to trace this process once it is in the sandbox.
     job.traced.iter().try_for_each(|_| supervisor::wait_for_tracer())?;
+    let stop = job.stop_of_program();
+    if job.behaviour.is_process_one {
+        let sandbox = sandbox.ok_or_else(|| sandbox_error(io::ErrorKind::Unsupported.into()))?;
+        mounts::prepare_process_one().map_err(sandbox_error)?;
+        exit(run_to_end(ProcessRole::First(job, sandbox).command()?, stop)? as i32)
+    }
     sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
     let _random_devices = job.traced.as_ref().map(tracer::install).transpose()?;
-    exit(run_shell(job)? as i32)
+    exit(run_to_end(job.prepare_program()?, stop)? as i32)
 }
 
-fn sandbox_error(error: io::Error) -> io::Error {
+pub(super) fn sandbox_error(error: io::Error) -> io::Error {
     io::Error::other(format!("the program cannot be confined: {error}"))
 }
 
-fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
-    job.descriptors.into_iter().try_for_each(descriptors::set_limit)?;
-    let shell = ["sh", "-c", &job.line].map(str::to_owned);
-    let words = job.image.as_ref().map_or(&shell[..], |image| &image.words);
-    let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null());
-    launch::unpack(&mut command)?;
-    if let Some(library) = &job.library {
-        preload::add_to(&mut command, library);
-    }
-    Ok(match supervise(command, job.stop_of_program(), None)? {
+fn run_to_end(command: Command, stop: StopRules) -> io::Result<Stopped> {
+    Ok(match supervise(command, stop, None)? {
         Ended::OnRequest(_) => Stopped::Clean,
         Ended::Killed => Stopped::Killed,
         Ended::Judged(stopped) => stopped,

@@ -62,8 +62,9 @@ pub(in crate::program) enum Probe {
     EqualNamespaces {
         maps_user: bool,
     },
-    /// The guard's half of an image's root, and `Overlay` in a child.
+    /// The steps of an image's guard, of its init and of its process 1, each in a child of the last.
     Image,
+    ImageInit,
     Overlay,
     /// The guard's half of tracing, and `Traced` in a child.
     Trace,
@@ -178,7 +179,11 @@ impl Probe {
                 Self::Mounts { pids: true }.run_in_child()?.map_err(io::Error::other)
             }
             Self::Image => {
-                mounts::prepare(true, true, overlay::CAPABILITY)?;
+                mounts::prepare(false, true, overlay::CAPABILITY)?;
+                Self::ImageInit.run_in_child()?.map_err(io::Error::other)
+            }
+            Self::ImageInit => {
+                mounts::prepare_process_one()?;
                 Self::Overlay.run_in_child()?.map_err(io::Error::other)
             }
             Self::Overlay => overlay::probe().map(|()| String::new()),

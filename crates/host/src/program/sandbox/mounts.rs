@@ -71,10 +71,12 @@ pub(super) fn prepare(pids: bool, maps_user: bool, further: CapabilitySet) -> io
             configure_capability_in_ambient_set(capability, true)?;
         }
     }
-    if pids {
-        unshare(UnshareFlags::NEWPID).map_err(context("a PID namespace"))?;
-    }
-    Ok(())
+    if pids { prepare_process_one() } else { Ok(()) }
+}
+
+/// Gives the next child of this process the process id 1.
+pub(super) fn prepare_process_one() -> io::Result<()> {
+    unshare(UnshareFlags::NEWPID).map_err(context("a PID namespace"))
 }
 
 /// Gives this process a host name that is equal everywhere, and that resolves without a lookup.

@@ -37,7 +37,7 @@ struct OrderedStop<'a> {
     first: i32,
     signal: i32,
     group: Option<i32>,
-    /// The parent of all orphans.
+    /// The parent of all orphans, unless that is the reaper which has replaced process 1.
     reaper: Option<i32>,
     /// The processes that were there at the start, with their names unless they were zombies.
     earlier: BTreeMap<i32, Option<String>>,
@@ -140,7 +140,7 @@ impl<'a> OrderedStop<'a> {
         self.idle_samples = if is_idle { self.idle_samples + 1 } else { 0 };
         let place = |process: RunningProcess| PlacedProcess {
             process,
-            is_orphan: parent_of(process.id) == self.reaper,
+            is_orphan: [self.reaper, Some(self.first)].contains(&parent_of(process.id)),
             is_in_group: group_of(process.id) == self.group,
         };
         all.into_iter().map(place).collect()

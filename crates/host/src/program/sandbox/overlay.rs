@@ -11,7 +11,7 @@ use super::{
 };
 use crate::program::{
     files,
-    rules::mechanism::AGREED_HOME,
+    rules::mechanism::{AGREED_HOME, REAPER_PATH},
     versions::{image::Volume, root::Lookup as _},
 };
 use rustix::{
@@ -19,8 +19,11 @@ use rustix::{
     thread::CapabilitySet,
 };
 use std::{
-    fs, io,
+    fs::{self, Permissions},
+    io,
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
+    process::Command,
 };
 
 /// An overlay works with the rights of its creator, who must enter a folder without any mode.
@@ -34,6 +37,8 @@ const OPTIONS: &std::ffi::CStr = c"lowerdir=/image,upperdir=/private/changes,\
 const REMEDY: &str = "an image needs Linux 5.11 with overlayfs, and a data folder on a local file \
     system that is no overlay itself; the mount failed";
 
+const REAPER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reaper"));
+
 /// A folder or a file of the machine, and its place in the new root.
 struct Mount {
     source: PathBuf,
@@ -46,6 +51,7 @@ pub(super) fn enter(
     access: &AccessList,
     home: &Path,
     (root, volumes): (&Path, &[Volume]),
+    has_reaper: bool,
 ) -> io::Result<()> {
     let home = below(OLD, &home.canonicalize()?);
     mounts::in_new_root(|| {
@@ -53,6 +59,9 @@ pub(super) fn enter(
         let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
         for folder in ["/dev", AGREED_HOME] {
             mount_tmpfs(&in_new_root(folder), c"mode=755")?;
+        }
+        if has_reaper {
+            write_reaper()?;
         }
         mount_tmpfs(&in_new_root("/dev/shm"), c"mode=1777")?;
         mounts::mount_devices()?;
@@ -74,13 +83,23 @@ pub(super) fn enter(
     })
 }
 
-/// Tries the overlay alone, with a program's folder that is the current one.
+fn write_reaper() -> io::Result<()> {
+    let path = in_new_root(REAPER_PATH);
+    fs::write(&path, REAPER)?;
+    fs::set_permissions(path, Permissions::from_mode(0o555))
+}
+
+/// Tries the overlay and the reaper alone, with a program's folder that is the current one. This
+/// process ends as the reaper, so it returns only an error.
 pub(super) fn probe() -> io::Result<()> {
     let home = below(OLD, &std::env::current_dir()?);
     mounts::in_new_root(|| {
         mount_tmpfs(Path::new("/empty"), c"mode=755")?;
-        mount_overlay(Path::new("/empty"), &home)
-    })
+        mount_overlay(Path::new("/empty"), &home)?;
+        mount_tmpfs(&in_new_root(AGREED_HOME), c"mode=755")?;
+        write_reaper()
+    })?;
+    Err(context("a program in a tmpfs")(Command::new(REAPER_PATH).exec()))
 }
 
 fn mount_overlay(root: &Path, home: &Path) -> io::Result<()> {

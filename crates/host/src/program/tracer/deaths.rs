@@ -20,7 +20,7 @@ use super::{
     kills::{self, Target},
 };
 use crate::program::{
-    descendants::{ids_in, process_tree},
+    descendants::{ids_in, process_tree, stat_word},
     parent_of,
 };
 use libc::{SIGBUS, SIGKILL, SIGXFSZ};
@@ -30,8 +30,13 @@ use std::{
     fs,
 };
 
+/// A flag in `/proc/PID/stat`.
+const PF_EXITING: u32 = 4;
+
 pub(super) struct Deaths {
     init: Thread,
+    /// An image's process 1, whose namespace lies below that of init.
+    pub(super) process_one: Option<Thread>,
     edition: u8,
     /// Whether the program executes requests for the first time.
     pub(super) is_live: bool,
@@ -49,7 +54,16 @@ impl Deaths {
     pub(super) fn new(init: i32, edition: u8) -> Self {
         let (killed, sending, dependents) = Default::default();
         let init = Thread(Pid::from_raw(init));
-        Self { init, edition, is_live: false, is_over: false, killed, sending, dependents }
+        Self {
+            init,
+            process_one: None,
+            edition,
+            is_live: false,
+            is_over: false,
+            killed,
+            sending,
+            dependents,
+        }
     }
 
     /// The filter stops at that `prctl` only for `SIGKILL`.
@@ -87,7 +101,7 @@ impl Deaths {
     /// the instance, but only once.
     pub(super) fn on_exit(&mut self, thread: Thread, status: i32) -> Option<i32> {
         let signal = if libc::WIFSIGNALED(status) { libc::WTERMSIG(status) } else { 0 };
-        if signal == SIGKILL && (!self.sending.is_empty() || self.has_own_namespace(thread)) {
+        if signal == SIGKILL && (!self.sending.is_empty() || self.ends_with_namespace(thread)) {
             self.killed.insert(thread);
         }
         if self.has_own_limit(thread, signal) {
@@ -124,10 +138,10 @@ impl Deaths {
     }
 
     /// The kernel kills the processes of a namespace when its first one ends.
-    fn has_own_namespace(&self, thread: Thread) -> bool {
-        let [levels, usual] =
-            [thread, self.init].map(|one| one.numbers_in("status", "NSpid:").len());
-        levels > usual
+    fn ends_with_namespace(&self, thread: Thread) -> bool {
+        let levels = |one: Thread| one.numbers_in("status", "NSpid:").len();
+        let has_own_namespace = levels(thread) > levels(self.process_one.unwrap_or(self.init));
+        has_own_namespace || self.process_one.is_some_and(is_exiting)
     }
 
     fn mark_dependents(&mut self, ending: Thread) {
@@ -147,6 +161,16 @@ impl Deaths {
         self.killed.remove(&thread);
         self.dependents.remove(&thread);
     }
+}
+
+/// Whether all threads of a process have passed their last stop.
+fn is_exiting(process: Thread) -> bool {
+    threads_of(process.0.as_raw()).into_iter().all(|thread| {
+        let flags = stat_word(&format!("/proc/{0}/task/{0}/stat", thread.0), 6);
+        flags
+            .and_then(|flags| flags.parse::<u32>().ok())
+            .is_none_or(|flags| flags & PF_EXITING != 0)
+    })
 }
 
 fn threads_of(process: i32) -> Vec<Thread> {

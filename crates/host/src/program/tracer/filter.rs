@@ -99,6 +99,9 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
         rules.insert(libc::SYS_seccomp, Vec::new());
         stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_SECCOMP)])?;
     }
+    if behaviour.is_process_one {
+        rules.insert(libc::SYS_exit_group, Vec::new());
+    }
     if behaviour.has_users {
         add_users(&mut rules)?;
     }

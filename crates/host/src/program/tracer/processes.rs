@@ -4,8 +4,14 @@
 //! and `stopping` during a stop.
 
 use super::{
-    Action, SystemCall, Thread, TracedProgram, crashes::Crashes, deaths::Deaths, family::Family,
-    keepers::Keepers, signals::Signals, stopping::Stopping,
+    Action, SystemCall, Thread, TracedProgram,
+    crashes::Crashes,
+    deaths::Deaths,
+    family::Family,
+    first::{Effect, ProcessOne},
+    keepers::Keepers,
+    signals::Signals,
+    stopping::Stopping,
 };
 use crate::program::{
     descendants::{kill_tree, name_of},
@@ -23,6 +29,8 @@ pub(super) struct Processes {
     pub(super) keepers: Keepers,
     pub(super) deaths: Deaths,
     pub(super) crashes: Crashes,
+    /// `None` unless the first process is process 1.
+    process_one: Option<ProcessOne>,
     signals: Signals,
     stopping: Option<Stopping>,
 }
@@ -37,6 +45,7 @@ impl Processes {
             keepers: Keepers::new(program),
             deaths: Deaths::new(init, program.edition),
             crashes: Crashes::new(program.behaviour.ends_with_servers),
+            process_one: program.behaviour.is_process_one.then(ProcessOne::default),
             signals: Signals::default(),
             stopping: None,
         }
@@ -46,7 +55,43 @@ impl Processes {
     pub(super) fn add(&mut self, thread: Thread) -> Option<i32> {
         let parent = self.family.add(thread)?;
         self.keepers.on_new_process(thread.0.as_raw(), &mut self.family);
+        if self.process_one.is_some() {
+            self.deaths.process_one.get_or_insert(thread);
+        }
         Some(parent)
+    }
+
+    /// Returns process 1, if this is one of its threads.
+    pub(super) fn process_one_of(&mut self, thread: Thread) -> Option<&mut ProcessOne> {
+        let process_one = self.process_one.as_mut()?;
+        (self.family.process_of(thread) == self.family.first).then_some(process_one)
+    }
+
+    pub(super) fn is_reaper(&self, thread: Thread) -> bool {
+        self.family.first == Some(thread.0.as_raw())
+            && self.process_one.as_ref().is_some_and(ProcessOne::is_reaping)
+    }
+
+    /// Lets process 1 become the reaper, if this call would end it during a stop.
+    pub(super) fn retire_at_exit(&mut self, call: &SystemCall) -> Option<()> {
+        self.stopping.as_ref()?;
+        let status = self.process_one_of(call.thread)?.status_of(call)?;
+        self.retire(call.thread, status)
+    }
+
+    /// Ends process 1 with this status. The reaper excuses none of its children.
+    fn retire(&mut self, thread: Thread, status: ExitStatus) -> Option<()> {
+        self.process_one.as_mut()?.retire(thread)?;
+        let first = self.family.first?;
+        self.family.note_name(thread);
+        // Another of its threads may have ended it already.
+        if let Some(member) = self.family.remove(Thread(Pid::from_raw(first)))
+            && let Some(stopping) = &mut self.stopping
+        {
+            stopping.before_exit(first);
+            stopping.on_end(first, &member, status);
+        }
+        Some(())
     }
 
     /// Looks at a call of the program or of init.
@@ -62,7 +107,19 @@ impl Processes {
 
     /// Returns the signal that a thread gets instead of this one, or 0.
     pub(super) fn on_signal(&mut self, thread: Thread, signal: i32) -> i32 {
-        self.signals.on_signal(thread, signal, &mut self.family)
+        let stop_signal = self.stopping.is_some().then_some(self.stop_signal);
+        let effect =
+            self.process_one_of(thread).map(|one| one.effect_of(thread, signal, stop_signal));
+        let status = match effect {
+            None | Some(Effect::Usual) => {
+                return self.signals.on_signal(thread, signal, &mut self.family);
+            }
+            Some(Effect::Retires(status)) if self.retire(thread, status).is_some() => return 0,
+            Some(Effect::Retires(status) | Effect::Ends(status)) => status,
+        };
+        let name = name_of(self.family.first.unwrap_or_default());
+        self.end_all(&format!("(the first process {name:?} ended with {status})"));
+        0
     }
 
     /// Takes the status of a thread that is about to end. Its files are still open.
