@@ -1,5 +1,5 @@
 //! Compiles the code that runs inside a traced program: the vDSO through which it reads the agreed
-//! clock, the library that repeats the tracer's answers, and the reaper of an image.
+//! clock, the libraries that repeat the tracer's answers and serve OpenSSL, and an image's reaper.
 
 use std::{env, error::Error, fs, path::PathBuf, process::Command};
 
@@ -30,11 +30,14 @@ const LIBRARY: [&str; 11] = [
     "answers/start.c",
 ];
 
+const OPENSSL: [&str; 3] = ["-shared", "-Wl,-z,now,-z,noexecstack", "openssl/openssl.c"];
+
 const REAPER: [&str; 3] = ["-static", "-Wl,-z,noexecstack", "reaper/reaper.c"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     compile("vdso.so", &VDSO)?;
     compile("reaper", &REAPER)?;
+    compile("openssl.so", &OPENSSL)?;
     compile("answers.so", &LIBRARY)
 }
 

@@ -1,7 +1,8 @@
-//! Gives a traced program the library in `answers/`, from edition 3 on.
+//! Gives a traced program our preloaded libraries.
 //!
-//! The library only saves stops, so a program that cannot load it gets the same values. The loader
-//! must then not try, because its error message could enter a response.
+//! The one in `answers/` only saves stops, so a program that cannot load it gets the same values.
+//! The loader must then not try, because its error message could enter a response. The one in
+//! `openssl/` changes values, so no program starts without it.
 
 use super::files;
 use rustix::fs::{StatVfsMountFlags, statvfs};
@@ -14,9 +15,10 @@ use std::{
 };
 
 const IMAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/answers.so"));
+const OPENSSL_IMAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/openssl.so"));
 const VARIABLE: &str = "LD_PRELOAD";
 
-/// The first edition that has the library.
+/// The first edition that has the library in `answers/`.
 pub(super) const EDITION_MIN: u8 = 3;
 
 /// Returns its path in a program's folder.
@@ -28,14 +30,34 @@ pub(super) fn write(home: &Path) -> io::Result<()> {
     fs::write(path(home), IMAGE)
 }
 
-/// Lets a command load the library, after those of its own. This process must see the same files.
-pub(super) fn add_to(command: &mut Command, library: &Path) {
+pub(super) fn openssl_path(home: &Path) -> PathBuf {
+    files::agreed(home).join("openssl.so")
+}
+
+pub(super) fn write_openssl(home: &Path) -> io::Result<()> {
+    fs::write(openssl_path(home), OPENSSL_IMAGE)
+}
+
+/// Like [`add_to`], for a library without which instances would differ.
+pub(super) fn require(command: &mut Command, library: &Path) -> io::Result<()> {
+    if add_to(command, library) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the program cannot load {library:?}, so its random values would differ; mount the data \
+         folder without `noexec`, at a path without a space, `:` or `$`"
+    )))
+}
+
+/// Lets a command load a library, after those of its own. This process must see the same files.
+/// Returns whether the loader can take it.
+pub(super) fn add_to(command: &mut Command, library: &Path) -> bool {
     let has_separator =
         library.as_os_str().as_encoded_bytes().iter().any(|byte| b" :$".contains(byte));
     let may_execute =
         statvfs(library).is_ok_and(|mount| !mount.f_flag.contains(StatVfsMountFlags::NOEXEC));
     if has_separator || !may_execute {
-        return;
+        return false;
     }
     let mut list = match command.get_envs().find(|(name, _)| *name == VARIABLE) {
         Some((_, own)) => own.map(OsString::from).unwrap_or_default(),
@@ -46,6 +68,7 @@ pub(super) fn add_to(command: &mut Command, library: &Path) {
     }
     list.push(library);
     command.env(VARIABLE, list);
+    true
 }
 
 #[cfg(test)]
@@ -64,5 +87,7 @@ mod tests {
         assert_eq!(list("own.so", Path::new("/missing.so")), "own.so");
         let folder = tempfile::TempDir::with_prefix("with space").unwrap();
         assert_eq!(list("own.so", folder.path()), "own.so");
+        let refusal = require(&mut Command::new("sh"), folder.path()).unwrap_err();
+        assert!(refusal.to_string().contains("without a space"), "{refusal}");
     }
 }

@@ -34,7 +34,11 @@ use output::ProgramOutput;
 use quorate_client::Endpoint;
 use quorate_system::Child;
 use quorate_types::{Digest, UnixMillis};
-use std::{io, path::absolute, time::Duration};
+use std::{
+    io,
+    path::{PathBuf, absolute},
+    time::Duration,
+};
 use tokio::{
     process::Command,
     time::{Instant, sleep, timeout},
@@ -137,6 +141,17 @@ impl ProgramPlan {
             owners: image.and_then(|image| absolute(&image.owners).ok()).unwrap_or_default(),
             ..TracedProgram::default()
         }
+    }
+
+    /// Writes that library if the program needs it, and returns where the program sees it.
+    fn write_openssl_library(&self) -> io::Result<Option<PathBuf>> {
+        let rules = self.rules();
+        let has_agreed_bytes = rules.has(Mechanism::Trace) && self.agreed.is_some();
+        if !has_agreed_bytes || !Behaviour::of(&rules).agrees_openssl {
+            return Ok(None);
+        }
+        preload::write_openssl(&self.home)?;
+        Ok(Some(preload::openssl_path(self.seen_home())))
     }
 
     /// Replaces the placeholders in a command line.
@@ -399,6 +414,7 @@ impl Program {
             line: plan.expand(&prepared.command, port),
             image: image.map(|image| image.command.clone()),
             library: has_library.then(|| preload::path(plan.seen_home())),
+            openssl_library: plan.write_openssl_library()?,
             lock: files::lock(&plan.home),
             descriptors: rules.descriptors(),
             umask: rules.folder.then_some(folder::UMASK),

@@ -190,10 +190,7 @@ impl Tracer {
             is_running: false,
             clock: Clock::new(program.edition, clock_file),
             streams: Streams::default(),
-            devices: Devices::new(
-                program.edition,
-                program.opened.as_deref().and_then(OpenedFiles::open),
-            ),
+            devices: Devices::new(&program),
             processes: Processes::new(init, &program),
             network: Network::new(&program),
             attributes: Attributes::new(

@@ -70,10 +70,12 @@ pub(crate) fn the_library_is_absent_before_edition_3_and_with_fixed_addresses() 
         run(&Site::with_common_secret(), &rules, line).concat()
     };
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
-    assert_eq!(preloads(rules.clone()), "/quorate/agreed/answers.so answers.so");
+    let [openssl, own] = ["/quorate/agreed/openssl.so", "/quorate/agreed/answers.so answers.so"];
+    assert_eq!(preloads(rules.clone()), format!("{openssl}:{own}"));
+    assert_eq!(preloads(Preamble { edition: 3, ..rules.clone() }), own);
     assert_eq!(preloads(Preamble { edition: 2, ..rules }), "");
     let Some(fixed) = rules_with(&[Mechanism::Trace, Mechanism::FixedAddresses]) else { return };
-    assert_eq!(preloads(fixed), "");
+    assert_eq!(preloads(fixed), openssl);
 }
 
 pub(crate) fn the_library_hides_no_wrapper_that_is_loaded_after_it() {

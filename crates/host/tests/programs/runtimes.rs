@@ -96,3 +96,20 @@ print(('strftime',) in own, ('random',) in own)";
     assert!(new[0].starts_with("1763658123 "), "{new:?}");
     assert_eq!([&*new[0], &new[1], &old[1]], [&old[0], "False True", "True True"]);
 }
+
+pub(crate) fn openssl_makes_equal_keys_that_never_repeat_from_edition_4_on() {
+    let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
+    if Command::new("openssl").arg("version").output().is_err() {
+        return skip("it needs the program openssl");
+    }
+    let first = Site::with_common_secret();
+    let line =
+        "sh -c 'openssl rand -hex 16; openssl rand -hex 16; openssl genpkey -algorithm ed25519'";
+    let outputs = |rules: &Preamble| [(); 2].map(|()| run(&first.sibling_replica(), rules, line));
+    let [one, other] = outputs(&rules);
+    assert_eq!(one, other);
+    assert_ne!(one[0], one[1]);
+    assert_ne!(one, run(&Site::with_common_secret(), &rules, line), "another secret");
+    let [one, other] = outputs(&Preamble { edition: 3, ..rules });
+    assert_ne!(one, other);
+}

@@ -20,6 +20,8 @@ pub(crate) struct Behaviour {
     pub(crate) has_own_surroundings: bool,
     /// Whether its entrypoint is process 1 of its namespace, instead of init.
     pub(crate) is_process_one: bool,
+    /// Whether OpenSSL draws from the tracer, and mixes nothing in.
+    pub(crate) agrees_openssl: bool,
 }
 
 impl Behaviour {
@@ -36,6 +38,7 @@ impl Behaviour {
             has_users: is_container,
             has_own_surroundings: is_container,
             is_process_one: is_container,
+            agrees_openssl: is_new,
         }
     }
 }

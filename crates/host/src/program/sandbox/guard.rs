@@ -69,6 +69,8 @@ pub(crate) struct GuardedJob {
     pub(crate) image: Option<ImageCommand>,
     /// The path at which the program sees the library that saves it stops.
     pub(crate) library: Option<PathBuf>,
+    /// Likewise, the library for OpenSSL.
+    pub(crate) openssl_library: Option<PathBuf>,
     /// The file that is locked while any process of the program runs.
     pub(crate) lock: PathBuf,
     /// The program's umask, unless it gets the operator's.
@@ -92,6 +94,9 @@ impl GuardedJob {
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null());
         launch::unpack(&mut command)?;
+        if let Some(library) = &self.openssl_library {
+            preload::require(&mut command, library)?;
+        }
         if let Some(library) = &self.library {
             preload::add_to(&mut command, library);
         }

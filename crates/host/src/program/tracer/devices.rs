@@ -3,7 +3,7 @@
 //! Opening a random device returns an inherited descriptor, so that few other reads have to stop.
 //! The program cannot close that descriptor by the usual means.
 
-use super::{Action, OpenedFiles, SystemCall, Thread, randomness::Streams};
+use super::{Action, OpenedFiles, SystemCall, Thread, TracedProgram, randomness::Streams};
 use crate::program::clock_file;
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use std::{
@@ -25,6 +25,9 @@ const DRAW_BYTES_MAX: u64 = 1 << 20;
 
 /// A process that reads this much at once, as `cat` does, reads until its output closes.
 const BULK_BYTES_MIN: usize = 64 << 10;
+
+/// As the fourth argument of `getrandom`, this marks a process's first draw for OpenSSL.
+const FIRST_DRAW: u64 = 0x7175_6f72_7365_6564;
 
 /// Opens the descriptors that a program has to inherit.
 pub(super) fn open(edition: u8) -> io::Result<Vec<OwnedFd>> {
@@ -53,14 +56,20 @@ fn original(thread: Thread, descriptor: u64) -> Option<i32> {
 
 pub(super) struct Devices {
     edition: u8,
+    agrees_openssl: bool,
     /// What each process has not read yet of its UUID.
     uuids: BTreeMap<Thread, Vec<u8>>,
     opened: Option<OpenedFiles>,
 }
 
 impl Devices {
-    pub(super) fn new(edition: u8, opened: Option<OpenedFiles>) -> Self {
-        Self { edition, uuids: BTreeMap::new(), opened }
+    pub(super) fn new(program: &TracedProgram) -> Self {
+        Self {
+            edition: program.edition,
+            agrees_openssl: program.behaviour.agrees_openssl,
+            uuids: BTreeMap::new(),
+            opened: program.opened.as_deref().and_then(OpenedFiles::open),
+        }
     }
 
     pub(super) fn note_opened(&mut self, thread: Thread, folder: i32, path: &std::path::Path) {
@@ -112,6 +121,9 @@ impl Devices {
                 self.read_uuid(thread.process()?, size, streams)
             }
             Some(file) if is_bulk(file) => streams.draw_private(thread.process()?, size)?,
+            None if self.agrees_openssl && call.arguments[3] == FIRST_DRAW => {
+                streams.draw_first(thread.process()?, size)?
+            }
             _ => streams.draw_shared(size)?,
         };
         thread.write(address, &bytes)?;

@@ -14,6 +14,9 @@ const IMAGE_STREAM: u64 = u64::MAX;
 /// The streams of single processes are numbered from here, above all sizes.
 const PRIVATE_STREAMS: u64 = 1 << 32;
 
+/// The streams of processes' first draws for OpenSSL are numbered from here.
+const FIRST_STREAMS: u64 = 1 << 60;
+
 /// One stream for each size of draw, so that a background thread's draws shift few others.
 #[derive(Default)]
 pub(super) struct Streams {
@@ -51,6 +54,11 @@ impl Streams {
     pub(super) fn seed_image(&mut self, thread: Thread, address: u64, edition: u8) -> Option<()> {
         let name = if edition > 0 { short_hash(&fs::read(thread.entry("comm")).ok()?) } else { 0 };
         thread.write(address, &self.draw(IMAGE_STREAM - name, 16)?)
+    }
+
+    /// Draws from the stream for the first draws of the processes with this one's name.
+    pub(super) fn draw_first(&mut self, process: Thread, size: usize) -> Option<Vec<u8>> {
+        self.draw(FIRST_STREAMS + short_hash(&fs::read(process.entry("comm")).ok()?), size)
     }
 
     /// Draws from the stream for this size.
