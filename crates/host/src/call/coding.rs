@@ -8,6 +8,18 @@ use quorate_gateway::decompress;
 use quorate_proof::ChainRules;
 use std::io;
 
+/// The codings in IANA's registry besides `identity`, and the former name of `br`.
+const REGISTERED: &str = "aes128gcm br bro compress dcb dcz deflate exi gzip pack200-gzip \
+                          x-compress x-gzip zstd";
+
+/// What decides which codings a response may have.
+#[derive(Clone, Copy)]
+pub(crate) struct CodingRules {
+    pub(crate) chain: ChainRules,
+    /// Browsers ignore a name that they do not know, so programs send some by mistake.
+    pub(crate) ignores_unknown: bool,
+}
+
 /// The `Content-Encoding` of a response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ContentCoding {
@@ -18,19 +30,32 @@ pub(crate) enum ContentCoding {
 
 impl ContentCoding {
     /// Returns the coding of a response, or `None` if no proof can cover its body.
-    pub(crate) fn of_response(head: &Parts, chain: ChainRules) -> Option<Self> {
-        Self::of(&head.headers, chain).filter(|_| head.status != StatusCode::SWITCHING_PROTOCOLS)
+    pub(crate) fn of_response(head: &Parts, rules: CodingRules) -> Option<Self> {
+        if head.status == StatusCode::SWITCHING_PROTOCOLS {
+            return None;
+        }
+        Self::of(&head.headers, rules)
+    }
+
+    /// Says why a response has none.
+    pub(crate) fn explain_refusal(head: &Parts) -> String {
+        if head.status == StatusCode::SWITCHING_PROTOCOLS {
+            return "it switches protocols".to_owned();
+        }
+        let values = Vec::from_iter(head.headers.get_all(CONTENT_ENCODING));
+        format!("its Content-Encoding is {:.80}; let it send plain bodies", format!("{values:?}"))
     }
 
     /// Returns the coding that headers name, or `None` if it is not supported. Under rules V1, only
     /// `identity` is supported.
-    fn of(headers: &HeaderMap, chain: ChainRules) -> Option<Self> {
+    fn of(headers: &HeaderMap, rules: CodingRules) -> Option<Self> {
         let mut coding = Self::Identity;
         let values = headers.get_all(CONTENT_ENCODING);
         for value in values.iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b',')) {
             coding = match value.trim_ascii().to_ascii_lowercase().as_slice() {
                 b"" | b"identity" => continue,
-                _ if coding != Self::Identity || chain < ChainRules::V2 => return None,
+                name if rules.ignores_unknown && !is_registered(name) => continue,
+                _ if coding != Self::Identity || rules.chain < ChainRules::V2 => return None,
                 b"gzip" | b"x-gzip" => Self::Gzip,
                 b"deflate" => Self::Deflate,
                 _ => return None,
@@ -52,6 +77,10 @@ impl ContentCoding {
     }
 }
 
+fn is_registered(name: &[u8]) -> bool {
+    REGISTERED.split(' ').any(|registered| registered.as_bytes() == name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -62,11 +91,24 @@ mod tests {
     use std::io::Write as _;
 
     fn coding(values: &[&'static str], chain: ChainRules) -> Option<ContentCoding> {
+        coding_under(values, CodingRules { chain, ignores_unknown: false })
+    }
+
+    fn coding_under(values: &[&'static str], rules: CodingRules) -> Option<ContentCoding> {
         let mut headers = HeaderMap::new();
         for value in values {
             headers.append(CONTENT_ENCODING, http::HeaderValue::from_static(value));
         }
-        ContentCoding::of(&headers, chain)
+        ContentCoding::of(&headers, rules)
+    }
+
+    #[test]
+    fn a_name_that_nobody_has_registered_counts_as_none_only_if_the_version_says_so() {
+        let rules = CodingRules { chain: ChainRules::V2, ignores_unknown: true };
+        assert_eq!(coding_under(&["None"], rules), Some(ContentCoding::Identity));
+        assert_eq!(coding_under(&["UTF-8, gzip"], rules), Some(ContentCoding::Gzip));
+        assert_eq!([["BR"], ["zstd"]].map(|values| coding_under(&values, rules)), [None; 2]);
+        assert_eq!(coding(&["None"], ChainRules::V2), None);
     }
 
     #[test]

@@ -5,14 +5,13 @@
 //! knows that the program is free.
 
 use super::{
-    coding::ContentCoding,
+    coding::{CodingRules, ContentCoding},
     connection::{Connection, Request, read_body},
     instance::NoAnswer,
 };
 use bytes::Bytes;
 use http::response::Parts;
 use quorate_client::Endpoint;
-use quorate_proof::ChainRules;
 use std::{
     pin::Pin,
     sync::{
@@ -59,7 +58,7 @@ impl InFlightRequest {
         mut connection: Connection,
         endpoint: Endpoint,
         request: Request,
-        chain: ChainRules,
+        codings: CodingRules,
         bytes_max: usize,
         deadline: Instant,
     ) -> Self {
@@ -76,7 +75,7 @@ impl InFlightRequest {
             };
             begun_flag.store(true, Relaxed);
             let (head, incoming) = response.into_parts();
-            if ContentCoding::of_response(&head, chain).is_none() {
+            if ContentCoding::of_response(&head, codings).is_none() {
                 return Ok(RawResponse { head, body: None, connection: None });
             }
             let body = read_body(incoming, bytes_max).await?;

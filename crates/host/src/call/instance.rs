@@ -9,7 +9,7 @@
 //! all replicas replace it with the same error, and the instances stay in step.
 
 use super::{
-    coding::ContentCoding,
+    coding::{CodingRules, ContentCoding},
     connection::Connection,
     git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
@@ -29,6 +29,7 @@ use quorate_types::{Call, Request, Response};
 use std::time::Duration;
 use thiserror::Error;
 use tokio::time::Instant;
+use tracing::warn;
 
 /// A status that no exchange can hold, so the replica replaces the response with its own error.
 const UNCOVERABLE: u16 = 0;
@@ -140,6 +141,7 @@ pub struct ServiceInstance {
     connection: Option<Connection>,
     overdue: OverdueRequests,
     version: ResponseRules,
+    last_refusal: String,
 }
 
 impl ServiceInstance {
@@ -154,6 +156,7 @@ impl ServiceInstance {
             connection: None,
             overdue: OverdueRequests::default(),
             version: ResponseRules::default(),
+            last_refusal: String::new(),
         }
     }
 
@@ -166,6 +169,7 @@ impl ServiceInstance {
             connection: None,
             overdue: OverdueRequests::default(),
             version: program.response_rules(),
+            last_refusal: String::new(),
         }
     }
 
@@ -215,17 +219,24 @@ impl ServiceInstance {
         let connection = self.connection.take();
         let deadline = Instant::now() + timeout;
         let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline).await?;
-        let (endpoint, chain, body_max) =
-            (self.endpoint.clone(), self.rules.chain, self.rules.body_max);
-        let mut in_flight =
-            InFlightRequest::start(connection, endpoint, message, chain, body_max, deadline);
+        let body_max = self.rules.body_max;
+        let ignores_unknown = self.version.ignores_unknown_codings;
+        let codings = CodingRules { chain: self.rules.chain, ignores_unknown };
+        let mut in_flight = InFlightRequest::start(
+            connection,
+            self.endpoint.clone(),
+            message,
+            codings,
+            body_max,
+            deadline,
+        );
         let result = self.overdue.wait(&mut in_flight, timeout).await;
         if is_read && matches!(result, Err(NoAnswer::TimedOut(_))) {
             self.overdue.let_finish(in_flight);
         }
         let RawResponse { mut head, body, connection } = result?;
-        let Some(coding) = ContentCoding::of_response(&head, chain) else {
-            return Ok(Response::new(UNCOVERABLE));
+        let Some(coding) = ContentCoding::of_response(&head, codings) else {
+            return Ok(self.uncoverable(ContentCoding::explain_refusal(&head)));
         };
         self.connection = connection;
         if coding != ContentCoding::Identity || self.version.body.covers(&call.request.path) {
@@ -243,8 +254,20 @@ impl ServiceInstance {
                 self.covered_response(&head, body)
             }
             Ok(None) => self.covered_response(&head, self.too_long.clone()),
-            Err(_) => Response::new(UNCOVERABLE),
+            Err(error) => self.uncoverable(format!("its body cannot be decompressed: {error}")),
         })
+    }
+
+    /// Logs why no proof can cover a response, unless that was the last reason too.
+    fn uncoverable(&mut self, reason: String) -> Response {
+        if reason != self.last_refusal {
+            warn!(
+                code = "copy-uncoverable",
+                "no proof can cover the instance's response: {reason}"
+            );
+            self.last_refusal = reason;
+        }
+        Response::new(UNCOVERABLE)
     }
 
     pub(crate) fn call_timeout(&self) -> Duration {

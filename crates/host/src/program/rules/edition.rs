@@ -22,6 +22,8 @@ pub(crate) struct Behaviour {
     pub(crate) is_process_one: bool,
     /// Whether OpenSSL draws from the tracer, and mixes nothing in.
     pub(crate) agrees_openssl: bool,
+    /// Whether a `Content-Encoding` that nobody has registered counts as none.
+    pub(crate) ignores_unknown_codings: bool,
 }
 
 impl Behaviour {
@@ -39,6 +41,7 @@ impl Behaviour {
             has_own_surroundings: is_container,
             is_process_one: is_container,
             agrees_openssl: is_new,
+            ignores_unknown_codings: is_new,
         }
     }
 }

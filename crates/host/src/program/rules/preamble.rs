@@ -305,12 +305,17 @@ impl Preamble {
 pub(crate) struct ResponseRules {
     pub(crate) body: BodyRules,
     pub(crate) volatile: Arc<BTreeSet<String>>,
+    pub(crate) ignores_unknown_codings: bool,
 }
 
 impl ResponseRules {
     pub(crate) fn of(rules: &Preamble) -> Result<Self, String> {
         let body = BodyRules::new(rules.replace.as_deref().unwrap_or_default())?;
-        Ok(Self { body, volatile: Arc::new(rules.volatile.clone().unwrap_or_default()) })
+        Ok(Self {
+            body,
+            volatile: Arc::new(rules.volatile.clone().unwrap_or_default()),
+            ignores_unknown_codings: Behaviour::of(rules).ignores_unknown_codings,
+        })
     }
 }
 
