@@ -5,9 +5,11 @@
 //! replica never reads it, and the tracer takes nothing from it but that program's time.
 
 use super::{
+    Preamble,
     messages::GuardMessage,
     preload,
     request_starts::{LEASE, RequestStart, RequestStarts},
+    rules::edition::Behaviour,
 };
 use rustix::{
     fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create},
@@ -28,6 +30,7 @@ pub(super) const DESCRIPTOR: i32 = 999;
 const HEADER_AT: u64 = 4_096;
 #[cfg(target_arch = "x86_64")]
 pub(super) const NOTES_AT: u64 = HEADER_AT + 64;
+const IS_STEADY_AT: u64 = HEADER_AT + 128;
 pub(super) const ROWS_AT: u64 = 8_192;
 pub(super) const ROWS: u64 = 1_024;
 pub(super) const ROW_BYTES: u64 = 32;
@@ -49,19 +52,20 @@ pub(super) struct ClockFile {
 }
 
 impl ClockFile {
-    pub(super) fn create(edition: u8) -> io::Result<Self> {
+    pub(super) fn create(rules: &Preamble) -> io::Result<Self> {
         let file =
             File::from(memfd_create("clock", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
         file.write_all_at(IMAGE, 0)?;
         file.set_len(ROWS_AT + ROWS * ROW_BYTES)?;
         fcntl_add_seals(&file, SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL)?;
-        let (starts, current, lease_end) = Default::default();
+        let behaviour = Behaviour::of(rules);
+        file.write_all_at(&u64::from(behaviour.has_steady_clock).to_ne_bytes(), IS_STEADY_AT)?;
         Ok(Self {
             file,
-            starts,
-            current,
-            lease_end,
-            has_file_time: edition >= preload::EDITION_MIN,
+            starts: RequestStarts::new(behaviour),
+            current: RequestStart::default(),
+            lease_end: Duration::ZERO,
+            has_file_time: rules.edition >= preload::EDITION_MIN,
         })
     }
 

@@ -393,7 +393,7 @@ impl Program {
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
-        let clock_file = is_fast.then(|| ClockFile::create(rules.edition)).and_then(Result::ok);
+        let clock_file = is_fast.then(|| ClockFile::create(&rules)).and_then(Result::ok);
         let has_library = clock_file.is_some()
             && rules.edition >= preload::EDITION_MIN
             && preload::write(&plan.home).is_ok();

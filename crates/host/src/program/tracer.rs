@@ -91,7 +91,7 @@ use std::{
 use thread::Thread;
 use users::Users;
 
-/// The stop signal at the end of a system call.
+/// The stop signal at the end of a system call. A thread that is followed has it at the start too.
 const CALL_END: i32 = SIGTRAP | 0x80;
 
 /// A system call, at its start.
@@ -188,7 +188,7 @@ impl Tracer {
             users: has_users.then(|| Users::new(&program.user)),
             edition: program.edition,
             is_running: false,
-            clock: Clock::new(program.edition, clock_file),
+            clock: Clock::new(program.edition, program.behaviour, clock_file),
             streams: Streams::default(),
             devices: Devices::new(&program),
             processes: Processes::new(init, &program),
@@ -264,7 +264,10 @@ impl Tracer {
             (libc::PTRACE_EVENT_STOP, SIGSTOP | SIGTSTP | SIGTTIN | SIGTTOU) => {
                 return drop(listen(id));
             }
-            (0, CALL_END) => _ = pending.and_then(|it| self.finish_call(thread, it)),
+            (0, CALL_END) => {
+                pending.and_then(|after| self.finish_call(thread, after));
+                self.follow_call(thread);
+            }
             (0, signal) => delivered = self.processes.on_signal(thread, signal),
             (libc::PTRACE_EVENT_EXIT, _) => {
                 self.processes.before_exit(thread, ExitStatus::from_raw(event()));
@@ -281,9 +284,19 @@ impl Tracer {
             (libc::PTRACE_EVENT_EXEC, _) => _ = self.start_image(thread),
             _ => {}
         }
-        let how = if self.pending.contains_key(&id) { Resume::Syscall } else { Resume::Continue };
+        let is_watched = self.pending.contains_key(&id) || self.clock.follows(thread);
+        let how = if is_watched { Resume::Syscall } else { Resume::Continue };
         // This fails only if the thread has been killed.
         let _ = resume(id, how, delivered);
+    }
+
+    /// Shows the clock the call at whose start or end a thread has stopped, if it follows that one.
+    fn follow_call(&mut self, thread: Thread) {
+        if self.clock.follows(thread)
+            && let Ok(registers) = ptrace::getregs(thread.0)
+        {
+            self.clock.on_followed_call(thread, registers.orig_rax.cast_signed());
+        }
     }
 
     /// Looks at a thread that may be a new process.

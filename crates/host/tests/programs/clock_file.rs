@@ -3,15 +3,15 @@
 use crate::{
     site::{GENESIS, Site},
     tokens::ask,
-    traced::{compile, rules_with},
+    traced::{self, compile, rules_with},
 };
-use quorate_host::program::{Mechanism, Program, ProgramPlan};
+use quorate_host::program::{Mechanism, Preamble, Program, ProgramPlan};
 use quorate_types::Digest;
 
 /// Sends these requests to `clocks.c`. Returns the hash and the number of waits for each.
-fn run(mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<String>, Vec<u32>)> {
-    let (site, command) =
-        (Site::with_common_secret(), rules_with(mechanisms)?.join("exec ./clocks"));
+fn run(edition: u8, mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<String>, Vec<u32>)> {
+    let site = Site::with_common_secret();
+    let command = Preamble { edition, ..rules_with(mechanisms)? }.join("exec ./clocks");
     compile(&site, "clocks");
     let mut program = Program::new(ProgramPlan { command, ..site.plan() });
     Some(crate::block_on(async {
@@ -35,14 +35,33 @@ fn run(mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<String>, Vec<u3
 pub(crate) fn the_clock_file_gives_the_tracers_times_without_its_stops() {
     let requests = b"prstecopnd.";
     let without = [Mechanism::Trace, Mechanism::Namespaces, Mechanism::FixedAddresses];
-    let Some((expected, stops)) = run(&without, requests) else { return };
-    let (hashes, waits) = run(&Mechanism::DEFAULT, requests).unwrap();
-    assert_eq!(hashes, expected);
-    assert!(stops[0] > 5_000 && waits[0] < 100 && waits[7] < 100, "{stops:?} {waits:?}");
+    // From edition 4 on, the tracer follows a thread for 32 of each 544 reads.
+    for (edition, waits_max) in [(3, 100), (4, 700)] {
+        let Some((expected, stops)) = run(edition, &without, requests) else { return };
+        let (hashes, waits) = run(edition, &Mechanism::DEFAULT, requests).unwrap();
+        assert_eq!(hashes, expected);
+        assert!(stops[0] > 5_000 && waits[0].max(waits[7]) < waits_max, "{stops:?} {waits:?}");
+    }
 }
 
 pub(crate) fn scribbling_over_the_clock_file_changes_only_the_programs_own_time() {
-    let Some((expected, _)) = run(&[Mechanism::Trace], b"...") else { return };
-    let (hashes, _) = run(&[Mechanism::Trace], b".x.").unwrap();
+    let edition = Preamble::NEWEST.edition;
+    let Some((expected, _)) = run(edition, &[Mechanism::Trace], b"...") else { return };
+    let (hashes, _) = run(edition, &[Mechanism::Trace], b".x.").unwrap();
     assert_eq!([0, 1, 2].map(|at| hashes[at] == expected[at]), [true, false, true]);
+}
+
+pub(crate) fn an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends() {
+    use Mechanism::{FixedAddresses, Trace};
+    for mechanisms in [&[Trace][..], &[Trace, FixedAddresses]] {
+        let Some(rules) = rules_with(mechanisms) else { return };
+        for (edition, expected) in [(4, "456505 456505 543"), (3, "456000 456009 511")] {
+            let site = Site::with_common_secret();
+            compile(&site, "turns");
+            assert_eq!(
+                traced::run(&site, &Preamble { edition, ..rules.clone() }, "./turns"),
+                [expected]
+            );
+        }
+    }
 }

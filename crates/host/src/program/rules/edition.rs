@@ -24,6 +24,8 @@ pub(crate) struct Behaviour {
     pub(crate) agrees_openssl: bool,
     /// Whether a `Content-Encoding` that nobody has registered counts as none.
     pub(crate) ignores_unknown_codings: bool,
+    /// Whether its clock avoids whole milliseconds, and gains nothing from an event loop's turns.
+    pub(crate) has_steady_clock: bool,
 }
 
 impl Behaviour {
@@ -42,6 +44,7 @@ impl Behaviour {
             is_process_one: is_container,
             agrees_openssl: is_new,
             ignores_unknown_codings: is_new,
+            has_steady_clock: is_new,
         }
     }
 }

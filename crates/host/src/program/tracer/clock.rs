@@ -5,11 +5,18 @@
 //! From edition 1 on, a start has no lease, because a slow one must give the same values.
 //! From edition 2 on, a thread that keeps waiting for one short deadline reaches it. A thread that
 //! polls in that way for over a second therefore gets varying times, also during a start.
+//!
+//! An event loop reads the clock at each turn, and their number varies. So from edition 4 on, the
+//! tracer follows a thread's calls before its clock gains anything. If the thread waits for events
+//! or children meanwhile, its count begins again.
 
 mod rows;
 
 use super::{Action, AfterCall, SystemCall, Thread};
-use crate::program::request_starts::{LEASE, RequestStart, RequestStarts};
+use crate::program::{
+    request_starts::{LEASE, RequestStart, RequestStarts},
+    rules::edition::Behaviour,
+};
 use quorate_system::clock::since_epoch;
 use quorate_types::UnixMillis;
 use rows::Rows;
@@ -36,6 +43,22 @@ const CALLS: [libc::c_long; 6] = [
 const START_LEASE: Duration = Duration::from_secs(1 << 40);
 const CALLS_PER_MICROSECOND: u64 = 512;
 
+/// For how many further reads a thread is followed.
+const FOLLOWED_READS: u64 = 32;
+
+/// The calls with which a loop waits for something else than the clock.
+const WAITING_CALLS: [libc::c_long; 9] = [
+    libc::SYS_poll,
+    libc::SYS_ppoll,
+    libc::SYS_select,
+    libc::SYS_pselect6,
+    libc::SYS_epoll_wait,
+    libc::SYS_epoll_pwait,
+    libc::SYS_epoll_pwait2,
+    libc::SYS_wait4,
+    libc::SYS_waitid,
+];
+
 /// Shorter sleeps do not move the clock. They poll for something, so their number varies.
 const SLEEP_MIN: Duration = Duration::from_millis(100);
 
@@ -47,6 +70,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Clock {
     edition: u8,
+    is_steady: bool,
     request: Option<RequestClock>,
     starts: RequestStarts,
     /// `None` without a clock file.
@@ -55,6 +79,7 @@ pub(super) struct Clock {
 
 struct RequestClock {
     start: RequestStart,
+    is_steady: bool,
     began: Instant,
     lease: Duration,
     threads: BTreeMap<Thread, ThreadClock>,
@@ -72,6 +97,7 @@ struct ShortWait {
 #[derive(Default)]
 struct ThreadClock {
     calls: u64,
+    /// For a steady clock, this includes what its reads have gained.
     slept: Duration,
 }
 
@@ -83,8 +109,14 @@ pub(super) struct PendingWait {
 }
 
 impl Clock {
-    pub(super) fn new(edition: u8, file: Option<File>) -> Self {
-        Self { edition, rows: file.map(Rows::new), ..Self::default() }
+    pub(super) fn new(edition: u8, behaviour: Behaviour, file: Option<File>) -> Self {
+        Self {
+            edition,
+            is_steady: behaviour.has_steady_clock,
+            request: None,
+            starts: RequestStarts::new(behaviour),
+            rows: file.map(Rows::new),
+        }
     }
 
     /// Notes that the program starts under the time that was announced last, if any.
@@ -100,11 +132,11 @@ impl Clock {
     }
 
     pub(super) fn begin(&mut self, time: UnixMillis) {
-        self.request = Some(RequestClock::new(self.starts.begin(time)));
+        self.request = Some(RequestClock::new(self.starts.begin(time), self.is_steady));
     }
 
     pub(super) fn begin_reads(&mut self, time: UnixMillis) {
-        self.request = Some(RequestClock::new(self.starts.begin_reads(time)));
+        self.request = Some(RequestClock::new(self.starts.begin_reads(time), self.is_steady));
     }
 
     pub(super) fn forget(&mut self, thread: Thread) {
@@ -112,6 +144,19 @@ impl Clock {
         if let Some(clock) = &mut self.request {
             clock.threads.remove(&thread);
             clock.short_waits.remove(&thread);
+        }
+    }
+
+    /// Whether a thread has to stop at every call, because its clock is about to gain.
+    pub(super) fn follows(&self, thread: Thread) -> bool {
+        let own = self.request.as_ref().and_then(|clock| clock.threads.get(&thread));
+        self.is_steady && own.is_some_and(|own| own.calls >= CALLS_PER_MICROSECOND)
+    }
+
+    /// Looks at a call of a thread that is followed.
+    pub(super) fn on_followed_call(&mut self, thread: Thread, number: libc::c_long) {
+        if WAITING_CALLS.contains(&number) {
+            self.with_row(thread, |clock| clock.threads.entry(thread).or_default().calls = 0);
         }
     }
 
@@ -217,9 +262,10 @@ impl Clock {
 }
 
 impl RequestClock {
-    fn new(start: RequestStart) -> Self {
+    fn new(start: RequestStart, is_steady: bool) -> Self {
         Self {
             start,
+            is_steady,
             began: Instant::now(),
             lease: LEASE,
             threads: BTreeMap::new(),
@@ -233,14 +279,18 @@ impl RequestClock {
 
     fn now(&self, thread: Thread) -> Duration {
         let gained = self.threads.get(&thread).map_or(Duration::ZERO, |it| {
-            it.slept + Duration::from_micros(it.calls / CALLS_PER_MICROSECOND)
+            let by_reads = if self.is_steady { 0 } else { it.calls / CALLS_PER_MICROSECOND };
+            it.slept + Duration::from_micros(by_reads)
         });
         self.start.time + gained.max(self.overtime())
     }
 
     fn read(&mut self, thread: Thread) -> Duration {
-        let calls = &mut self.threads.entry(thread).or_default().calls;
-        *calls = calls.saturating_add(1);
+        let own = self.threads.entry(thread).or_default();
+        own.calls = own.calls.saturating_add(1);
+        if self.is_steady && own.calls >= CALLS_PER_MICROSECOND + FOLLOWED_READS {
+            *own = ThreadClock { calls: 0, slept: own.slept + Duration::from_micros(1) };
+        }
         self.now(thread)
     }
 
@@ -318,6 +368,25 @@ mod tests {
     }
 
     #[test]
+    fn a_steady_clock_gains_only_in_a_thread_that_waits_for_nothing_else() {
+        let thread = Thread(nix::unistd::Pid::from_raw(1));
+        let mut clock =
+            Clock::new(4, Behaviour { has_steady_clock: true, ..Behaviour::default() }, None);
+        for (call, start, gain) in [(libc::SYS_epoll_wait, 7_505, 0), (libc::SYS_write, 7_515, 10)]
+        {
+            clock.begin(UnixMillis(7));
+            for _turn in 0..5_440 {
+                clock.request.as_mut().unwrap().read(thread);
+                if clock.follows(thread) {
+                    clock.on_followed_call(thread, call);
+                }
+            }
+            assert_eq!(clock.request.as_ref().unwrap().now(thread).as_micros(), start + gain);
+            assert_eq!(clock.file_time(), Some(Duration::from_millis(7)));
+        }
+    }
+
+    #[test]
     fn a_slow_start_keeps_its_time_from_edition_1_on() {
         let thread = Thread(nix::unistd::Pid::from_raw(1));
         let runs_on = |clock: &mut Clock| {
@@ -326,7 +395,7 @@ mod tests {
             request.read(thread) > LEASE
         };
         for edition in [0, 1] {
-            let mut clock = Clock::new(edition, None);
+            let mut clock = Clock::new(edition, Behaviour::default(), None);
             clock.begin(UnixMillis(7));
             clock.on_start();
             assert_eq!(runs_on(&mut clock), edition == 0);
@@ -339,7 +408,7 @@ mod tests {
     fn a_short_deadline_arrives_from_edition_2_on_but_a_short_poll_moves_nothing() {
         let (thread, length) = (Thread(nix::unistd::Pid::from_raw(1)), Duration::from_millis(50));
         for edition in [1, 2] {
-            let mut clock = RequestClock::new(RequestStarts::default().begin(UnixMillis(7)));
+            let mut clock = RequestClock::new(RequestStarts::default().begin(UnixMillis(7)), false);
             for (waited, moved) in [(Duration::ZERO, 0), (STUCK_AFTER, 1), (length, 2)] {
                 clock.wait(thread, length, edition);
                 clock.short_waits.values_mut().for_each(|wait| wait.since -= waited);
