@@ -129,7 +129,7 @@ static int is_python(const char *name, long length) {
     return length >= 3 && name[length - 3] == '.' && name[length - 2] == 'p' && name[length - 1] == 'y';
 }
 
-/* Python's sources keep their real time, so the present name of an open file matters. */
+/* Before edition 4, Python's sources keep their real time, so the present name of an open file matters. */
 static int may_be_python(const struct request *request) {
     if (*request->path) return is_python(request->path, length_of(request->path));
     char link[32] = "/proc/thread-self/fd/", target[512];
@@ -158,7 +158,7 @@ static int agree(const struct request *request, const struct receipt *receipt, s
                      file->modified.nanoseconds == file->changed.nanoseconds;
     if (is_written || file->modified.nanoseconds % MILLISECOND) {
         uint64_t now = file_ns();
-        if (!now || may_be_python(request)) return 0;
+        if (!now || (!notes()->dates_python && may_be_python(request))) return 0;
         file->modified = (struct time){now / SECOND, now % SECOND};
     }
     file->accessed = file->changed = file->modified;

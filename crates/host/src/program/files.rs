@@ -405,8 +405,8 @@ fn copy_link(from: &Path, path: &Path, copy: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns whether this is Python source. It must keep its time, which Python compares with the
-/// time in the compiled file.
+/// Returns whether this is Python source. Before edition 4 it keeps its real time, which Python
+/// compares with the time in the compiled file.
 pub(super) fn is_python(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "py")
 }

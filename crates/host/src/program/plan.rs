@@ -4,7 +4,9 @@ pub(super) mod exceptions;
 pub(super) mod readiness;
 
 use super::{
-    Mechanism, NoticeBoard, Preamble, files::file_times::FileTimes, rules::mechanism::AGREED_HOME,
+    Mechanism, NoticeBoard, Preamble,
+    files::file_times::{DatingRules, FileTimes},
+    rules::{edition::Behaviour, mechanism::AGREED_HOME},
 };
 use crate::agreed::AgreedValues;
 use exceptions::{Author, SandboxExceptions};
@@ -95,7 +97,10 @@ impl ProgramPlan {
     }
 
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
-        let times = FileTimes::watch(&self.home, start, self.rules().edition);
+        let Behaviour { dates_python, dates_touched_files, .. } = Behaviour::of(&self.rules());
+        let keeps_set_times = self.rules().edition >= 3;
+        let rules = DatingRules { keeps_set_times, dates_python, dates_touched_files };
+        let times = FileTimes::watch(&self.home, start, rules);
         let times =
             times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;
         Some(if self.rules().folder { times.with_user_home(&self.home) } else { times })

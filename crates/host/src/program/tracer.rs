@@ -23,7 +23,8 @@
 //! | `users`, `credentials`, `privileges` | give an image its users, and root's rights |
 //! | `opened` | reports which files of the machine the program uses |
 //! | `network` | translates ports, and ties listeners to the loopback device |
-//! | `attributes`, `identities` | give files equal times, inode numbers and order, and hide holes |
+//! | `attributes`, `identities` | give files equal times, inode numbers and owners, and hide holes |
+//! | `listings` | sorts the entries of folders |
 
 mod attributes;
 mod clock;
@@ -39,6 +40,7 @@ mod identities;
 mod keepers;
 mod kills;
 mod library;
+mod listings;
 mod network;
 mod opened;
 mod privileges;
@@ -67,6 +69,7 @@ use devices::Devices;
 use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
 use library::Library;
+use listings::Listings;
 use network::{Network, PendingAddress, PostponedCall};
 use nix::{
     sys::ptrace::{self, Options},
@@ -111,6 +114,8 @@ enum Action {
     Rewrite([u64; 2]),
     /// The kernel runs this `lseek` as one to an absolute offset.
     SeekTo(u64),
+    /// The kernel runs an `lseek` on this call's descriptor instead, and the call returns `result`.
+    SeekInstead { position: u64, result: u64 },
 }
 
 impl Action {
@@ -124,6 +129,11 @@ enum AfterCall {
     Restore(u64, Vec<u8>),
     /// Puts back the first three arguments.
     Arguments([u64; 3]),
+    /// Likewise, and replaces the result of a successful call.
+    Replaced {
+        arguments: [u64; 3],
+        result: u64,
+    },
     Address(PendingAddress),
     /// Makes the call that the tracer has replaced.
     Repeat(Box<PostponedCall>),
@@ -157,6 +167,7 @@ pub(super) struct Tracer {
     users: Option<Users>,
     network: Network,
     attributes: Attributes,
+    listings: Listings,
     go: Option<GoEditor>,
     pending: BTreeMap<i32, AfterCall>,
 }
@@ -193,13 +204,8 @@ impl Tracer {
             devices: Devices::new(&program),
             processes: Processes::new(init, &program),
             network: Network::new(&program),
-            attributes: Attributes::new(
-                program.folders,
-                program.names_root,
-                program.edition,
-                library,
-                owners.unwrap_or_default(),
-            ),
+            attributes: Attributes::new(&program, library, owners.unwrap_or_default()),
+            listings: Listings::new(program.behaviour.sorts_whole_folders),
             go: program.edits_go.then(GoEditor::default),
             pending: BTreeMap::new(),
         })
@@ -394,6 +400,14 @@ impl Tracer {
             Action::Finish(after) => _ = self.pending.insert(thread.0.as_raw(), after),
             Action::Rewrite([first, second]) => self.rewrite(&call, [first, second, rdx])?,
             Action::SeekTo(offset) => self.rewrite(&call, [rdi, offset, libc::SEEK_SET as u64])?,
+            Action::SeekInstead { position, result } => {
+                registers.orig_rax = libc::SYS_lseek.cast_unsigned();
+                registers.rsi = position;
+                registers.rdx = libc::SEEK_SET as u64;
+                ptrace::setregs(thread.0, registers).ok()?;
+                let after = AfterCall::Replaced { arguments: [rdi, rsi, rdx], result };
+                self.pending.insert(thread.0.as_raw(), after);
+            }
         }
         Some(())
     }
@@ -414,6 +428,7 @@ impl Tracer {
             .or_else(|| self.devices.handle(call, &mut self.streams))
             .or_else(|| self.answer_as_user(call))
             .or_else(|| self.network.handle(call))
+            .or_else(|| self.listings.handle(call))
             .or_else(|| self.answer_for_file(call))
     }
 
@@ -438,6 +453,10 @@ impl Tracer {
         match (after, usize::try_from(result).ok()) {
             (AfterCall::Restore(address, bytes), _) => thread.patch(address, &bytes),
             (AfterCall::Arguments(arguments), _) => thread.set_arguments(arguments),
+            (AfterCall::Replaced { arguments, result }, real) => {
+                thread.set_arguments(arguments)?;
+                real.and_then(|_position| thread.set_result(result))
+            }
             (AfterCall::Wait(wait), _) => self.clock.finish_wait(thread, &wait, result),
             (AfterCall::Repeat(call), _) => self.network.repeat(thread, &call),
             (AfterCall::Kill, _) => {
@@ -460,7 +479,7 @@ impl Tracer {
                 self.attributes.edit(thread, stat, self.clock.file_time())
             }
             (AfterCall::Listing(address), Some(length)) => {
-                attributes::sort(thread, address, length)
+                listings::sort_piece(thread, address, length)
             }
         }
     }

@@ -167,3 +167,26 @@ pub(crate) fn every_instance_is_the_same_user_from_edition_2_on() {
     let (old, own) = (in_edition(1), rustix::process::geteuid().as_raw());
     assert!(old.starts_with(&format!("{own} ")) && !old.contains("glibc"), "{old}");
 }
+
+pub(crate) fn a_long_listing_is_sorted_as_a_whole_from_edition_4_on() {
+    for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
+        let Some(rules) = rules_with(mechanisms) else { return };
+        let site = Site::with_common_secret();
+        compile(&site, "listings");
+        assert_eq!(run(&site, &rules, "./listings"), ["sorted"]);
+    }
+    let script = "for folder in /tmp /dev/shm /bin; do cd $folder; listings; done";
+    let Some(image) = crate::image::TestImage::new(script, &["listings"]) else { return };
+    let output = image.run();
+    assert!(output.contains("sorted\nsorted\nsorted"), "{output}");
+}
+
+pub(crate) fn python_sources_get_agreed_times_from_edition_4_on() {
+    let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
+    let line = "sh -c ': >new.py; stat -c %Y new.py new.py shop.py'";
+    let agreed = (crate::site::GENESIS.0 / 1_000).to_string();
+    for edition in [3, 4] {
+        let times = run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line);
+        assert_eq!(Vec::from_iter(times.iter().map(|time| *time == agreed)), [edition == 4; 3]);
+    }
+}

@@ -41,15 +41,26 @@ pub(crate) struct FileTimes {
     folders: HashMap<i32, PathBuf>,
     /// The time for the files that are written now.
     time: Option<SystemTime>,
-    keeps_set_times: bool,
+    rules: DatingRules,
+}
+
+/// What the editions differ in.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DatingRules {
+    pub(crate) keeps_set_times: bool,
+    pub(crate) dates_python: bool,
+    pub(crate) dates_touched_files: bool,
 }
 
 impl FileTimes {
     /// Starts to watch the working directory. Files written before the first request get `time`.
-    pub(crate) fn watch(home: &Path, time: Option<SystemTime>, edition: u8) -> io::Result<Self> {
+    pub(crate) fn watch(
+        home: &Path,
+        time: Option<SystemTime>,
+        rules: DatingRules,
+    ) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        let mut file_times =
-            Self { events, folders: HashMap::new(), time, keeps_set_times: edition >= 3 };
+        let mut file_times = Self { events, folders: HashMap::new(), time, rules };
         file_times.add(files::work(home), &mut BTreeSet::new());
         Ok(file_times)
     }
@@ -65,8 +76,10 @@ impl FileTimes {
         let paths = self.take_changed();
         if let Some(time) = self.time.replace(UNIX_EPOCH + time) {
             // A file may have been removed since.
-            for path in paths.iter().filter(|path| !files::is_python(path)) {
-                if !(self.keeps_set_times && has_set_time(path)) {
+            for path in
+                paths.iter().filter(|path| self.rules.dates_python || !files::is_python(path))
+            {
+                if !(self.rules.keeps_set_times && has_set_time(path)) {
                     let _ = files::set_time(path, time);
                 }
             }
@@ -116,7 +129,8 @@ impl FileTimes {
             | WatchFlags::ONLYDIR
             | WatchFlags::DONT_FOLLOW;
         // A write through `mmap` shows only when its file is closed.
-        flags.set(WatchFlags::CLOSE_WRITE, self.keeps_set_times);
+        flags.set(WatchFlags::CLOSE_WRITE, self.rules.keeps_set_times);
+        flags.set(WatchFlags::ATTRIB, self.rules.dates_touched_files);
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
             if self.folders.len() >= FOLDERS_MAX {
@@ -194,7 +208,8 @@ mod tests {
         let time = |name: &str| work.join(name).metadata().unwrap().modified().unwrap();
         let of = |at: u64| UNIX_EPOCH + seconds(at);
 
-        let mut file_times = FileTimes::watch(home.path(), Some(of(1_000)), 2).unwrap();
+        let mut file_times =
+            FileTimes::watch(home.path(), Some(of(1_000)), DatingRules::default()).unwrap();
         fs::write(work.join("at-start"), "").unwrap();
         file_times.begin_request(seconds(2_000));
         fs::write(work.join("old/first"), "").unwrap();
@@ -216,6 +231,24 @@ mod tests {
     }
 
     #[test]
+    fn python_sources_and_touched_files_are_dated_if_the_rules_say_so() {
+        let home = tempfile::tempdir().unwrap();
+        let path = files::work(home.path()).join("app.py");
+        fs::create_dir(files::work(home.path())).unwrap();
+        let rules =
+            DatingRules { keeps_set_times: true, dates_python: true, dates_touched_files: true };
+        let mut file_times = FileTimes::watch(home.path(), Some(UNIX_EPOCH), rules).unwrap();
+        let mut time_before = |second| {
+            file_times.begin_request(Duration::from_secs(second));
+            path.metadata().unwrap().mtime()
+        };
+        fs::write(&path, "").unwrap();
+        assert_eq!([time_before(1), time_before(2)], [0, 0]);
+        files::set_time(&path, UNIX_EPOCH + Duration::new(9, 1)).unwrap();
+        assert_eq!([time_before(3), time_before(4)], [2, 2]);
+    }
+
+    #[test]
     fn a_file_system_with_coarse_times_is_refused() {
         assert_eq!(check_precision(tempfile::tempdir().unwrap().path()), Ok(()));
         assert!(check_probe(0).is_err() && check_probe(123_000_000).is_err());
@@ -226,7 +259,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let short = files::work(home.path()).join("short");
         fs::create_dir_all(files::work(home.path())).unwrap();
-        let mut file_times = FileTimes::watch(home.path(), None, 3).unwrap();
+        let mut file_times = FileTimes::watch(home.path(), None, DatingRules::default()).unwrap();
         for second in 1..4 {
             fs::create_dir(&short).unwrap();
             file_times.begin_request(Duration::from_secs(second));

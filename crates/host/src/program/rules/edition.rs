@@ -3,7 +3,9 @@
 //! `docs/internals/formats.md` defines each change. Logs replay through all of them.
 
 use super::preamble::Preamble;
+use crate::program::files;
 use serde::{Deserialize, Serialize};
+use std::path::Path;
 
 /// How a version's program is treated. The default is that of the older editions.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -26,11 +28,29 @@ pub(crate) struct Behaviour {
     pub(crate) ignores_unknown_codings: bool,
     /// Whether its clock avoids whole milliseconds, and gains nothing from an event loop's turns.
     pub(crate) has_steady_clock: bool,
+    /// Whether its state records which volumes were filled.
+    pub(crate) records_volumes: bool,
+    /// Whether Python's sources get agreed times like any other file.
+    pub(crate) dates_python: bool,
+    /// Whether a file gets its request's time if only its attributes have changed.
+    pub(crate) dates_touched_files: bool,
+    /// Whether a listing is sorted as a whole, and not in the pieces that it is read in.
+    pub(crate) sorts_whole_folders: bool,
 }
 
 impl Behaviour {
     /// The first edition that has any of this.
     pub(super) const EDITION: u8 = 4;
+
+    /// Returns the behaviour of a program without an image.
+    pub(crate) fn of_edition(edition: u8) -> Self {
+        Self::of(&Preamble { edition, ..Preamble::default() })
+    }
+
+    /// Whether a file keeps its real time, which Python compares with that in a compiled file.
+    pub(crate) fn keeps_real_time(self, path: &Path) -> bool {
+        !self.dates_python && files::is_python(path)
+    }
 
     pub(crate) fn of(rules: &Preamble) -> Self {
         let is_new = rules.edition >= Self::EDITION;
@@ -45,6 +65,10 @@ impl Behaviour {
             agrees_openssl: is_new,
             ignores_unknown_codings: is_new,
             has_steady_clock: is_new,
+            records_volumes: is_container,
+            dates_python: is_new,
+            dates_touched_files: is_new,
+            sorts_whole_folders: is_new,
         }
     }
 }

@@ -16,7 +16,10 @@ use super::{
     packed::{PATH_BYTES_MAX, is_below_roots},
     stamps::{ContentIds, HashCache},
 };
-use crate::program::files::{self, ROOTS, has_pid_name, is_local_name, is_pid_file, is_same};
+use crate::program::{
+    files::{self, ROOTS, has_pid_name, is_local_name, is_pid_file, is_same},
+    rules::edition::Behaviour,
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;
 use quorate_system::files::short;
@@ -178,7 +181,7 @@ impl FolderIndex {
                 _ => Kind::Written,
             };
             entries.insert(name.clone(), IndexEntry { kind, mode: metadata.mode() & 0o7777 });
-            times.extend(match files::is_python(path) {
+            times.extend(match Behaviour::of_edition(edition).keeps_real_time(path) {
                 true => FileTime::new(0, 0).0,
                 false => FileTime::new(metadata.mtime(), metadata.mtime_nsec()).0,
             });

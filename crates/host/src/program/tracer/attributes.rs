@@ -1,4 +1,4 @@
-//! Gives the files in a program's folders the same attributes and order at every instance.
+//! Gives the files in a program's folders the same attributes at every instance.
 //!
 //! The replica dates written files only before the next request. Until then a file has the real
 //! time, and the tracer reports the agreed one instead.
@@ -11,14 +11,13 @@ pub(super) mod lookup;
 pub(super) mod owners;
 
 use super::{
-    Action, AfterCall, SystemCall, Thread,
+    Action, AfterCall, SystemCall, Thread, TracedProgram,
     clock::timespec,
     identities::{Identities, Identity, short_hash},
     library::{self, Library},
 };
 use crate::program::{
-    files::{file_times::is_set_time, is_python},
-    versions::root::ImageOwners,
+    files::file_times::is_set_time, rules::edition::Behaviour, versions::root::ImageOwners,
 };
 use lookup::{outside, plain_metadata, resolve};
 use owners::{Answer, Viewer};
@@ -96,24 +95,24 @@ pub(super) struct Attributes {
     library: Option<Library>,
     owners: ImageOwners,
     edition: u8,
+    behaviour: Behaviour,
 }
 
 impl Attributes {
     pub(super) fn new(
-        folders: Vec<(PathBuf, String)>,
-        names_root: bool,
-        edition: u8,
+        program: &TracedProgram,
         library: Option<Library>,
         owners: ImageOwners,
     ) -> Self {
         Self {
-            folders,
-            names_root,
+            folders: program.folders.clone(),
+            names_root: program.names_root,
             paths: HashMap::new(),
-            identities: (edition > 0).then(|| Identities::new(edition)),
+            identities: (program.edition > 0).then(|| Identities::new(program.edition)),
             library,
             owners,
-            edition,
+            edition: program.edition,
+            behaviour: program.behaviour,
         }
     }
 
@@ -139,9 +138,6 @@ impl Attributes {
             (libc::SYS_newfstatat, [start, path, address, flags, ..])
             | (libc::SYS_statx, [start, path, flags, _, address, _]) => {
                 (start, path, flags, address)
-            }
-            (libc::SYS_getdents64, [_, address, ..]) => {
-                return Some(Action::Finish(AfterCall::Listing(address)));
             }
             (libc::SYS_lseek, _) => return seek_without_holes(call),
             _ => return None,
@@ -229,7 +225,7 @@ impl Attributes {
         } else {
             (words[modified + 1] as u32).is_multiple_of(1_000_000)
         };
-        let now = now.filter(|_| !is_dated && !is_python(&stat.path));
+        let now = now.filter(|_| !is_dated && !self.behaviour.keeps_real_time(&stat.path));
         let time = now.map_or(time_at(modified), timespec);
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
         let name = self.name_in_folders(&stat.path);
@@ -350,36 +346,16 @@ fn stat_words(it: &Metadata) -> [u64; 18] {
     words
 }
 
-/// Sorts the entries that one `getdents64` returned, since each file system has its own order.
-pub(super) fn sort(thread: Thread, address: u64, length: usize) -> Option<()> {
-    /// An entry has its inode, the position after it, its length, its type and its name.
-    const NAME_OFFSET: usize = 19;
-    let listing = thread.read(address, length)?;
-    let (mut rest, mut entries) = (&listing[..], Vec::new());
-    while !rest.is_empty() {
-        let length = u16::from_ne_bytes(*rest.get(16..)?.first_chunk()?);
-        let entry = rest.split_off(..usize::from(length))?;
-        entries.push((entry.get(NAME_OFFSET..)?, entry));
-    }
-    let positions: Vec<_> = entries.iter().map(|it| &it.1[8..16]).collect();
-    entries.sort_unstable();
-    let parts = entries.iter().zip(positions).flat_map(|((_, it), at)| [&it[..8], at, &it[16..]]);
-    thread.write(address, &parts.collect::<Vec<_>>().concat())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_root_names_every_file_but_the_kernels_and_no_name_has_a_real_number() {
-        let attributes = Attributes::new(
-            vec![("/data".into(), "/work/data".into())],
-            true,
-            3,
-            None,
-            ImageOwners::default(),
-        );
+        let folders = vec![("/data".into(), "/work/data".into())];
+        let program =
+            TracedProgram { folders, names_root: true, edition: 3, ..TracedProgram::default() };
+        let attributes = Attributes::new(&program, None, ImageOwners::default());
         let name = |path: &str| attributes.name(Path::new(path)).map(String::from_utf8);
         for (path, expected) in [
             ("/data/a", "/work/data/a"),

@@ -45,12 +45,14 @@ pub(super) struct Library {
 }
 
 impl Library {
-    /// Tells the library the ports. Until then, it lets the tracer answer.
+    /// Tells the library the ports and the rules. Until then, it lets the tracer answer.
     pub(super) fn new(program: &TracedProgram, clock_file: &File) -> Option<Self> {
         if program.edition < preload::EDITION_MIN {
             return None;
         }
-        let notes = [0, program.port, program.seen_port].map(|word| u64::from(word).to_ne_bytes());
+        let dates_python = program.behaviour.dates_python.into();
+        let notes = [0, program.port, program.seen_port, 0, 0, dates_python];
+        let notes = notes.map(|word| u64::from(word).to_ne_bytes());
         clock_file.write_all_at(notes.as_flattened(), NOTES_AT).ok()?;
         let name = preload::path(Path::new(AGREED_HOME)).into_os_string().into_encoded_bytes();
         Some(Self {

@@ -80,6 +80,12 @@ impl Thread {
         ptrace::setregs(self.0, libc::user_regs_struct { rdi, rsi, rdx, ..registers }).ok()
     }
 
+    /// Sets what a call returns, at its end.
+    pub(super) fn set_result(self, rax: u64) -> Option<()> {
+        ptrace::setregs(self.0, libc::user_regs_struct { rax, ..ptrace::getregs(self.0).ok()? })
+            .ok()
+    }
+
     pub(super) fn read_words<const N: usize>(self, address: u64) -> Option<[u64; N]> {
         let (bytes, mut words) = (self.read(address, 8 * N)?, [0; N]);
         for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(8)) {

@@ -8,9 +8,10 @@
 //! | this one | derives a start from the image's configuration |
 //! | `words` | splits `--run` into words |
 //! | `users` | looks up its user |
-//! | `volumes` | places the volumes, and fills new ones |
+//! | `volumes`, `filled` | place the volumes, fill new ones, and record that |
 //! | `outside` | notices data outside the volumes |
 
+mod filled;
 mod outside;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ mod users;
 mod volumes;
 mod words;
 
+pub(crate) use filled::FILLED_FILE;
 pub(crate) use outside::OutsideWrites;
 pub(crate) use volumes::Volume;
 
@@ -25,8 +27,8 @@ use super::{ProgramVersions, root::Layout};
 use crate::program::{
     FilesError, Image, ImageConfig, ImageRules, Preamble,
     descendants::has_signal,
-    files::ROOTS,
-    rules::{mechanism::AGREED_HOME, user::ImageUser},
+    files::{self, ROOTS},
+    rules::{edition::Behaviour, mechanism::AGREED_HOME, user::ImageUser},
 };
 use nix::sys::signal::Signal;
 use quorate_types::Digest;
@@ -73,6 +75,7 @@ pub(crate) struct ImageStart {
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) command: ImageCommand,
     pub(crate) folders: ImageFolders,
+    records_volumes: bool,
 }
 
 impl Image {
@@ -186,6 +189,7 @@ impl ImageStart {
         rules: &Preamble,
         line: &str,
     ) -> Result<Option<Self>, FilesError> {
+        let records_volumes = Behaviour::of(rules).records_volumes;
         let Some((unpacked, rules)) = rules.unpacked_root().zip(rules.image.as_ref()) else {
             return Ok(None);
         };
@@ -207,6 +211,7 @@ impl ImageStart {
                     volumes: Volume::place_all(root.as_path(), rules)?,
                 },
                 root: root.clone(),
+                records_volumes,
             }))
         };
         start().map_err(FilesError::Options)
@@ -220,10 +225,20 @@ impl ImageStart {
         time: Option<SystemTime>,
         is_deployed: bool,
     ) -> Result<(), FilesError> {
-        self.folders
-            .volumes
-            .iter()
-            .try_for_each(|volume| volume.fill(home, &self.root, time, is_deployed))
+        let work = files::work(home);
+        let record = if self.records_volumes { filled::read(&work) } else { Ok(None) };
+        let record = record.map_err(FilesError::at(&work))?;
+        // With a record, only a new volume can look like one that a deployment has added.
+        let is_deployed = is_deployed || record.is_some();
+        let filled = record.clone().unwrap_or_default();
+        for volume in &self.folders.volumes {
+            volume.fill(home, &self.root, time, is_deployed, &filled)?;
+        }
+        let all = self.folders.volumes.iter().flat_map(Volume::names).cloned().collect();
+        if self.records_volumes && record.as_ref() != Some(&all) {
+            filled::write(&work, &all, time).map_err(FilesError::at(&work))?;
+        }
+        Ok(())
     }
 }
 

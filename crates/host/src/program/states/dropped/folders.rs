@@ -3,6 +3,7 @@
 use crate::program::{
     files::{self, ROOTS, is_same, may_be_local},
     states::folder::FolderIndex,
+    versions::image::FILLED_FILE,
 };
 use std::{
     collections::BTreeSet,
@@ -63,7 +64,7 @@ pub(super) fn with_suffix(name: &Path, suffix: &[u8]) -> Vec<u8> {
     [name.as_os_str().as_bytes(), suffix].concat()
 }
 
-/// Lists the files and links of one of the [`ROOTS`] that belong to the state.
+/// Lists the files and links of one of the [`ROOTS`] that hold the program's data.
 fn walk(root: &Path, top: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
     Walk::new(root, top, |_folder| true)
 }
@@ -101,6 +102,7 @@ impl<F: Fn(&Path) -> bool> Iterator for Walk<F> {
             };
             let name = parent.join(entry.file_name());
             match entry.file_type() {
+                _ if self.top == ROOTS[0] && name == Path::new(FILLED_FILE) => {}
                 _ if may_be_local(&Path::new(self.top).join(&name)) => {}
                 Ok(kind) if kind.is_dir() && (self.enters)(&name) => self.pending.push(name),
                 Ok(kind) if kind.is_file() || kind.is_symlink() => return Some(name),

@@ -7,6 +7,7 @@ use super::{
 use crate::program::{
     Preamble,
     files::{self, Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local},
+    rules::edition::Behaviour,
     states::stamps::{ContentIds, HashCache, Stamp},
 };
 use quorate_replica::checkpoints::FileTime;
@@ -32,13 +33,18 @@ struct Attributes {
 
 impl Attributes {
     /// Changes an entry, unless it has these attributes. Returns what it has afterwards.
-    fn apply(&self, path: &Path, switch_time: Option<SystemTime>) -> io::Result<Metadata> {
+    fn apply(
+        &self,
+        path: &Path,
+        switch_time: Option<SystemTime>,
+        behaviour: Behaviour,
+    ) -> io::Result<Metadata> {
         let path = &short(path)?;
         let found = path.symlink_metadata()?;
         let times = [(found.mtime(), found.mtime_nsec()), (found.atime(), found.atime_nsec())];
         let has_mode = found.is_symlink() || found.mode() & 0o7777 == self.mode;
         match (self.time, switch_time) {
-            _ if files::is_python(path) => files::set_exact_time(path, times[0])?,
+            _ if behaviour.keeps_real_time(path) => files::set_exact_time(path, times[0])?,
             (Some(time), _) if has_mode && times == [time.parts(); 2] => return Ok(found),
             (Some(time), _) => files::set_exact_time(path, time.parts())?,
             (None, Some(time)) => files::set_time(path, time)?,
@@ -162,7 +168,11 @@ impl Installation<'_> {
     fn finish(self, switch_time: Option<SystemTime>) -> io::Result<()> {
         let mut ids = ContentIds::new(self.home);
         for (name, attributes) in self.created.iter().rev() {
-            let metadata = attributes.apply(&self.home.join(path_of(name)), switch_time)?;
+            let metadata = attributes.apply(
+                &self.home.join(path_of(name)),
+                switch_time,
+                Behaviour::of_edition(self.edition),
+            )?;
             if let Some(id) = attributes.content {
                 ids.insert(&metadata, id);
             }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    program::{Mechanism, files, versions::root::image::tests::Built},
+    program::{Mechanism, versions::root::image::tests::Built},
     text::quote_for_shell,
 };
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
@@ -153,11 +153,18 @@ fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
 
 #[test]
 fn a_volume_is_filled_once_and_never_through_a_link() {
+    check_filling(3);
+    check_filling(4);
+}
+
+fn check_filling(edition: u8) {
     let (built, home) = (built(Value::Null), tempfile::tempdir().unwrap());
     let (image, home) = (built.image(), home.path());
     built.unpack_as(&image, Layout::Container);
+    built.unpack(&image);
     let fill = |volumes: &[&str], is_deployed| {
-        let rules = preamble(&image, asked(&image, Some(80), volumes).unwrap());
+        let rules =
+            Preamble { edition, ..preamble(&image, asked(&image, Some(80), volumes).unwrap()) };
         ImageStart::of(&built.store(), &rules, r#"["a"]"#)?.unwrap().fill_volumes(
             home,
             None,
@@ -176,9 +183,16 @@ fn a_volume_is_filled_once_and_never_through_a_link() {
     assert!(!path("srv/shop/logo").exists(), "a checkpoint revives no file");
     fs::remove_dir(path("srv/shop/data")).unwrap();
     fill(&["/srv/shop/data", "/srv"], false).unwrap();
-    assert!(path("srv/shop/data/rows").exists(), "a missing inner volume is filled");
+    assert!(path("srv/shop/data").is_dir());
+    assert_eq!(path("srv/shop/data/rows").exists(), edition == 3, "a deleted inner volume");
+    fill(&["/srv/shop/data", "/srv"], true).unwrap();
+    assert_eq!(path("srv/shop/logo").exists(), edition == 3, "after a deployment");
+    assert_eq!(path(FILLED_FILE).exists(), edition == 4);
 
     let keys = tempfile::tempdir().unwrap();
+    let _ = fs::remove_file(path(FILLED_FILE));
+    std::os::unix::fs::symlink(keys.path().join("key"), path(FILLED_FILE)).unwrap();
+    fill(&["/srv"], false).unwrap();
     fs::remove_dir_all(path("srv")).unwrap();
     std::os::unix::fs::symlink(keys.path(), path("srv")).unwrap();
     for volume in ["/srv", "/srv/shop"] {

@@ -78,13 +78,14 @@ impl Volume {
     }
 
     /// Creates its folder and those of the inner volumes, with the files of the image at `root`.
-    /// Folders that exist stay as they are.
+    /// Folders that exist stay as they are, and those that were `filled` before get no files.
     pub(super) fn fill(
         &self,
         home: &Path,
         root: &Path,
         time: Option<SystemTime>,
         is_deployed: bool,
+        filled: &BTreeSet<PathBuf>,
     ) -> Result<(), FilesError> {
         let work = files::work(home);
         let copy = |name: &Path| {
@@ -98,7 +99,12 @@ impl Volume {
                 return Err(io::Error::other(reason));
             };
             // A deployment may add a volume around an older one.
-            if is_new || is_deployed && self.only_leads_inside(&work, &self.name)? {
+            let may_be_new = is_deployed && !filled.contains(&self.name);
+            // In a container, an inner volume is a mount point, which nobody can delete.
+            for name in self.inner.iter().filter(|name| !is_new && filled.contains(*name)) {
+                create_folder(&work, name, time)?;
+            }
+            if is_new || may_be_new && self.only_leads_inside(&work, &self.name)? {
                 copy(&self.name)?;
             }
             for name in &self.inner {
@@ -109,6 +115,11 @@ impl Volume {
             Ok(())
         };
         fill().map_err(FilesError::at(&work.join(&self.name)))
+    }
+
+    /// Returns its folder below `work`, and those of the inner volumes.
+    pub(super) fn names(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.name].into_iter().chain(&self.inner)
     }
 
     /// Whether a folder holds nothing but the way to inner volumes.
