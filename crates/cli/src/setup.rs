@@ -10,7 +10,7 @@ pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
 pub(crate) use image::{ImageArguments, refusal};
 pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
-pub(crate) use root::{check_apart, check_root, read_env_file, read_root};
+pub(crate) use root::{check_apart, check_root, read_env_file, read_root, warn_of_variables};
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use clap::ArgGroup;
@@ -77,8 +77,9 @@ pub(crate) struct ProgramArguments {
     /// The command line that starts the service. Each replica runs, watches and restores its own
     /// instance. `{port}` is replaced by the port to listen on (also in PORT), `{i}` by the
     /// replica's number, and `{dir}` by the instance's private folder. With --image, it replaces
-    /// only the CMD, has no placeholders, and may be written as --run='--flag'
+    /// only the CMD, and has no placeholders
     #[arg(long, value_name = "COMMAND", conflicts_with = "service")]
+    #[arg(allow_hyphen_values = true)]
     run: Option<String>,
     /// The folder with the program's files. Each instance works in a copy of it [default: the
     /// current folder for `dev` and `doctor` without --image, otherwise none]
@@ -157,10 +158,13 @@ impl ProgramArguments {
         ]
     }
 
-    /// Warns of options that need `--run`. The parser accepts them beside `--service`.
-    pub(crate) fn warn_without_run(&self, console: &Console) {
+    /// Warns of options that may not do what they seem to. Some need `--run`, but the parser
+    /// accepts them beside `--service`.
+    pub(crate) fn warn_of_doubts(&self, console: &Console) {
         if self.is_given() {
-            return;
+            self.image.warn_of_doubts(console);
+            let variables = self.variables().unwrap_or_default();
+            return warn_of_variables(variables.as_ref(), self.image.is_given(), console);
         }
         let given = [
             ("--files", self.files.is_some()),

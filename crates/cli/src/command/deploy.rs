@@ -64,6 +64,7 @@ pub(crate) struct Deploy {
     /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`.
     /// With --image, it replaces only the CMD
     #[arg(long, value_name = "COMMAND")]
+    #[arg(allow_hyphen_values = true)]
     run: Option<String>,
     /// Restart the running version from its files, as at a checkpoint. State in memory is lost. The
     /// first operator omits VERSION, and gets it for the others
@@ -144,6 +145,8 @@ impl Deploy {
         self.target.default_to_own_member(console);
 
         let variables = crate::setup::read_env_file(self.env_file.as_deref())?;
+        crate::setup::warn_of_variables(variables.as_ref(), self.image.is_given(), console);
+        self.image.warn_of_doubts(console);
         block_on(async {
             if let [path] = &self.target.config[..]
                 && let Some(config) = load_sequencer(path)?

@@ -129,7 +129,7 @@ impl Dev {
             return Err(Failure::usage("dev-session", "--workers needs --session"));
         }
         setup::warn_of_ignored(self.session.given(), "it needs --session", console);
-        self.program.warn_without_run(console);
+        self.program.warn_of_doubts(console);
         self.answers.warn_of_conflicts(console);
         if self.service.is_some() {
             self.program.cluster_spec(None)?;

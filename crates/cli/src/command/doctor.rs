@@ -174,7 +174,7 @@ impl Determinism {
     }
 
     fn warn_of_other_options(&self, service: &Service, console: &Console) {
-        self.program.warn_without_run(console);
+        self.program.warn_of_doubts(console);
         let ignores_pause = self.pause > Some(0) && self.service.is_some();
         warn_of_ignored([("--pause", ignores_pause)], "it needs --run", console);
         let ignores_start =

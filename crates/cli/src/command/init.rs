@@ -75,7 +75,7 @@ pub(crate) struct Init {
 
 impl Init {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        self.program.warn_without_run(console);
+        self.program.warn_of_doubts(console);
         self.answers.warn_of_conflicts(console);
         let service = service_for(program, self.service)?;
         let engine = setup::engine(&self.engine)?;

@@ -1,6 +1,6 @@
 //! The options that name a container image, and what a version adds to it.
 
-use crate::Failure;
+use crate::{Console, Failure};
 use quorate_config::init::ImageSpec;
 use quorate_host::program::{FilesError, Image, ImageRules};
 use std::{path::PathBuf, sync::OnceLock};
@@ -47,8 +47,17 @@ impl ImageArguments {
         let Some(path) = &self.image else { return Ok(None) };
         let image = self.read.get_or_init(|| Image::read(path)).as_ref();
         let image = image.map_err(|error| refusal(error.clone()))?;
-        let rules = ImageRules::asked(&image.config, self.service_port, &self.volume);
+        let rules = ImageRules::asked(image, self.service_port, &self.volume);
         Ok(Some((image, ImageRules { user: self.user.clone(), ..rules.map_err(options_refusal)? })))
+    }
+
+    /// Warns of volumes that may not mean what they seem to. A refusal is left to the command.
+    pub(crate) fn warn_of_doubts(&self, console: &Console) {
+        let Ok(Some((image, _rules))) = self.asked() else { return };
+        image
+            .doubts(&self.volume)
+            .iter()
+            .for_each(|doubt| console.warning("program-options", doubt));
     }
 
     /// Returns the image of a first version, which may have no volume.

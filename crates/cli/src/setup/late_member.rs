@@ -49,7 +49,7 @@ impl LateMemberArguments {
     }
 
     pub(crate) fn member(&self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {
-        self.program.warn_without_run(console);
+        self.program.warn_of_doubts(console);
         Ok(LateMember {
             dir: dir.to_owned(),
             program: self.program.member_spec(None)?,

@@ -1,7 +1,7 @@
 //! The options `--root` and `--env-file`.
 
 use super::refusal;
-use crate::Failure;
+use crate::{Console, Failure};
 use quorate_config::init::{ImageSpec, ProgramSpec};
 use quorate_host::program::{EnvFile, Preamble, RootArchive};
 use std::path::Path;
@@ -21,6 +21,13 @@ pub(crate) fn read_root(path: Option<&Path>) -> Result<Option<RootArchive>, Fail
 pub(crate) fn read_env_file(path: Option<&Path>) -> Result<Option<EnvFile>, Failure> {
     let path = path.filter(|path| names_file(path));
     path.map(EnvFile::read).transpose().map_err(refusal)
+}
+
+/// Warns of variables that the program may not get as they were meant.
+pub(crate) fn warn_of_variables(file: Option<&EnvFile>, has_image: bool, console: &Console) {
+    for doubt in file.into_iter().flat_map(|file| file.doubts(!has_image)) {
+        console.warning("program-env-file", &doubt);
+    }
 }
 
 /// Refuses a root or an image in which a new program could not start.

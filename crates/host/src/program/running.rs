@@ -57,6 +57,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a program may go on working after its start before it gets requests.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// An image often listens while its other servers still start. So it must first rest for a while.
+const IMAGE_REST: Duration = Duration::from_millis(250);
+const IMAGE_SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
 impl ProgramPlan {
     /// Recreates the program's folder, and returns how to start the program in it.
     fn prepare(&self) -> Result<(PreparedCommand, Option<ImageStart>), ProgramError> {
@@ -111,7 +115,9 @@ impl ProgramPlan {
     /// Returns how long the program may take to save and to start again.
     #[must_use]
     pub fn switch_timeout(&self) -> Duration {
-        IDLE_TIMEOUT + self.saving.timeout + self.start_timeout + self.readiness.wait
+        let settling =
+            if self.rules().image.is_some() { IMAGE_SETTLE_TIMEOUT } else { Duration::ZERO };
+        IDLE_TIMEOUT + self.saving.timeout + self.start_timeout + self.readiness.wait + settling
     }
 
     /// Returns the messages that the tracer needs before the program starts.
@@ -251,7 +257,11 @@ impl Program {
         if let Some(guard) = self.running.as_ref().and_then(|running| running.guard.pid())
             && self.plan.rules().has(Mechanism::Trace)
         {
-            idle::wait_until_idle(guard, SETTLE_TIMEOUT).await;
+            if self.plan.rules().image.is_some() {
+                idle::wait_until_rested(guard, IMAGE_REST, IMAGE_SETTLE_TIMEOUT).await;
+            } else {
+                idle::wait_until_idle(guard, SETTLE_TIMEOUT).await;
+            }
         }
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %endpoint, "the service's program runs");

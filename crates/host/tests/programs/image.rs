@@ -74,7 +74,7 @@ impl TestImage {
         let image = Image::read(saved).unwrap();
         let rules = Preamble {
             root: Some(image.archive.id.hash().to_string()),
-            image: Some(ImageRules::asked(&image.config, None, &[]).unwrap()),
+            image: Some(ImageRules::asked(&image, None, &[]).unwrap()),
             ..self.rules.clone()
         };
         ProgramPlan {

@@ -57,5 +57,5 @@ fn added_volumes(ImageSpec { image, rules, .. }: &ImageSpec) -> Vec<String> {
     if rules.volumes.is_empty() {
         return vec![Preamble::NONE.to_owned()];
     }
-    rules.volumes.difference(&image.config.declared_volumes()).cloned().collect()
+    rules.volumes.difference(&image.declared_volumes(&[])).cloned().collect()
 }

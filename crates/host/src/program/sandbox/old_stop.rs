@@ -15,6 +15,7 @@ use crate::program::{
     parent_of,
 };
 use libc::{SIGKILL, SIGTERM};
+use quorate_system::ptrace::signal_process;
 use rustix::process::{Pid, Signal, getpid, kill_current_process_group, kill_process};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -62,8 +63,8 @@ impl OldStop {
             }
             timeout
         };
-        if let Some(signal) = self.first_signal.and_then(Signal::from_named_raw) {
-            let _ = kill_process(child, signal);
+        if let Some(signal) = self.first_signal {
+            let _ = signal_process(child.as_raw_nonzero().unsigned_abs(), signal);
             while let Some(timeout) = serve(supervisor)
                 && supervisor.status.is_none()
             {

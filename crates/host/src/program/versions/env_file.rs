@@ -17,7 +17,7 @@ use quorate_proof::sha256;
 use quorate_system::files::write_private;
 use quorate_types::Digest;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     fs::File,
     io::{self, Read as _},
@@ -34,6 +34,8 @@ pub struct EnvFile {
     /// Where they were read.
     pub path: PathBuf,
     pub(crate) variables: BTreeMap<String, String>,
+    /// The names of those in which a shell would expand something.
+    with_references: BTreeSet<String>,
 }
 
 impl fmt::Debug for EnvFile {
@@ -60,13 +62,35 @@ impl EnvFile {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(refusal(path, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
         }
-        let variables = parse::variables(bytes).map_err(|reason| refusal(path, reason))?;
-        let file = Self { path: path.to_owned(), variables };
+        let parse::Variables { values: variables, with_references } =
+            parse::variables(bytes).map_err(|reason| refusal(path, reason))?;
+        let file = Self { path: path.to_owned(), variables, with_references };
         if file.text().len() > TEXT_BYTES_MAX {
             let reason = format!("its variables have more than {} KiB", TEXT_BYTES_MAX >> 10);
             return Err(refusal(path, reason));
         }
         Ok(file)
+    }
+
+    /// Says which variables a program may not get as they were meant. It quotes no value.
+    #[must_use]
+    pub fn doubts(&self, has_shell: bool) -> Vec<String> {
+        let references = self.with_references.iter().map(|name| {
+            format!(
+                "the `$` in {name} is not expanded; write the value out, or put it in single quotes"
+            )
+        });
+        let is_unusual =
+            |name: &&String| name.contains(['.', '-']) || name.starts_with(char::is_numeric);
+        let dropped = if has_shell {
+            Vec::from_iter(self.variables.keys().filter(is_unusual))
+        } else {
+            Vec::new()
+        };
+        let dropped = dropped.into_iter().map(|name| {
+            format!("the shell that starts the program may drop {name}; rename it, or use an image")
+        });
+        references.chain(dropped).collect()
     }
 
     /// Returns the canonical text. Stored versions depend on it, so it must never change.

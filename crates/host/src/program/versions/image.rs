@@ -6,11 +6,13 @@
 //! | module | job |
 //! |---|---|
 //! | this one | derives a start from the image's configuration |
+//! | `asked` | finds the volumes that an image and the options ask for |
 //! | `words` | splits `--run` into words |
 //! | `users` | looks up its user |
 //! | `volumes`, `filled` | place the volumes, fill new ones, and record that |
 //! | `outside` | notices data outside the volumes |
 
+mod asked;
 mod filled;
 mod outside;
 #[cfg(test)]
@@ -36,6 +38,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fs, io,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -83,7 +86,9 @@ impl Image {
     pub fn line(&self, run: Option<&str>) -> Result<String, FilesError> {
         let process = &self.config.process;
         let arguments = run.map_or(Ok(process.cmd.clone()), words::split);
-        let words = [process.entrypoint.clone(), arguments.map_err(FilesError::Options)?].concat();
+        // This is how an image resets the entrypoint of its base.
+        let entrypoint = if process.entrypoint == [""] { &[] } else { &process.entrypoint[..] };
+        let words = [entrypoint.to_vec(), arguments.map_err(FilesError::Options)?].concat();
         let line = serde_json::json!(words).to_string();
         words_of(&line).and(Ok(line)).map_err(FilesError::Options)
     }
@@ -113,6 +118,19 @@ fn words_of(line: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
+/// The real-time signals, as container runtimes number them.
+const REAL_TIME: RangeInclusive<i32> = 34..=64;
+
+fn signal_named(name: &str) -> Option<i32> {
+    for (prefix, base) in [("RTMIN", REAL_TIME.start()), ("RTMAX", REAL_TIME.end())] {
+        if let Some(offset) = name.strip_prefix(prefix) {
+            let offset = if offset.is_empty() { 0 } else { offset.parse::<i8>().ok()? };
+            return Some(base + i32::from(offset)).filter(|number| REAL_TIME.contains(number));
+        }
+    }
+    format!("SIG{name}").parse::<Signal>().ok().map(|signal| signal as i32)
+}
+
 impl ImageConfig {
     /// Returns the TCP ports that the image exposes.
     #[must_use]
@@ -139,11 +157,12 @@ impl ImageConfig {
     fn stop_signal(&self) -> Result<i32, String> {
         let name = self.process.stop_signal.trim().to_ascii_uppercase();
         let signal = match name.parse::<i32>() {
-            _ if name.is_empty() => Ok(Signal::SIGTERM),
-            Ok(number) => Signal::try_from(number),
-            Err(_) => format!("SIG{}", name.trim_start_matches("SIG")).parse(),
+            _ if name.is_empty() => Some(libc::SIGTERM),
+            Ok(number) => Some(number),
+            Err(_) => signal_named(name.trim_start_matches("SIG")),
         };
-        signal.map(|signal| signal as i32).map_err(|_| {
+        let exists = |number: &i32| Signal::try_from(*number).is_ok() || REAL_TIME.contains(number);
+        signal.filter(exists).ok_or_else(|| {
             format!("the image's stop signal {name:?} is not supported; build it with another")
         })
     }

@@ -6,9 +6,10 @@
 //! | `export A='b $c'` | everything between the quotes, also across lines |
 //! | `A="b\n"` | likewise, with the [`ESCAPES`] |
 //!
-//! Those formats disagree on `A` alone and on `${A}`, so both are refused.
+//! Those formats disagree on `A` alone and on `${A}`, so both are refused. They disagree on `$A` too,
+//! but passwords look like that, so it only gets a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The letters that follow a backslash between double quotes, with their meanings.
 pub(super) const ESCAPES: [(char, char); 6] =
@@ -22,10 +23,17 @@ const NOT_EXPANDED: &str =
 /// A value, and the text after its line.
 type Parsed<'a> = Result<(String, &'a str), &'static str>;
 
+#[derive(Default)]
+pub(super) struct Variables {
+    pub(super) values: BTreeMap<String, String>,
+    /// The names of those in which a shell would expand something.
+    pub(super) with_references: BTreeSet<String>,
+}
+
 /// Returns the variables. Of two with the same name, the later one counts.
-pub(super) fn variables(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
+pub(super) fn variables(bytes: &[u8]) -> Result<Variables, String> {
     let text = decode(bytes)?;
-    let (mut variables, mut rest) = (BTreeMap::new(), text.as_str());
+    let (mut variables, mut rest) = (Variables::default(), text.as_str());
     loop {
         rest = rest.trim_start_matches([' ', '\t', '\n']);
         if rest.is_empty() {
@@ -38,9 +46,21 @@ pub(super) fn variables(bytes: &[u8]) -> Result<BTreeMap<String, String>, String
         let at_line = |reason| on_line(&text.as_bytes()[..text.len() - rest.len()], reason);
         let (name, after_name) = name(rest).map_err(at_line)?;
         let (value, after_value) = value(after_name).map_err(at_line)?;
-        variables.insert(name.to_owned(), value);
+        let written = after_name[..after_name.len() - after_value.len()].trim_start_matches(BLANKS);
+        variables.with_references.remove(name);
+        if !written.starts_with('\'') && has_reference(written) && has_reference(&value) {
+            variables.with_references.insert(name.to_owned());
+        }
+        variables.values.insert(name.to_owned(), value);
         rest = after_value;
     }
+}
+
+/// Whether a text has `$NAME` or `$$` without a backslash before it.
+fn has_reference(text: &str) -> bool {
+    let begins_name = |next: char| next.is_ascii_alphabetic() || "_$".contains(next);
+    text.match_indices('$')
+        .any(|(at, _sign)| !text[..at].ends_with('\\') && text[at + 1..].starts_with(begins_name))
 }
 
 /// Adds the number of the line in which the text `before` ends.

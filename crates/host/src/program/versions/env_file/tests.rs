@@ -121,3 +121,16 @@ fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
         None
     );
 }
+
+#[test]
+fn references_and_names_that_a_shell_drops_get_a_warning_without_their_value() {
+    let text = "A=$SECRET/a\nB=\"x$$y\"\nC='$SECRET'\nD=\"\\$SECRET\"\nE=5$ # $A\nf.g=SECRET\n";
+    let file = EnvFile::parse(text.as_bytes(), Path::new("a")).unwrap();
+    let doubts = file.doubts(true);
+    let names = ["in A ", "in B ", "drop f.g;"];
+    assert_eq!(doubts.len(), names.len(), "{doubts:?}");
+    for (doubt, name) in doubts.iter().zip(names) {
+        assert!(doubt.contains(name) && !doubt.contains("SECRET"), "{doubt}");
+    }
+    assert_eq!(file.doubts(false), doubts[..2]);
+}

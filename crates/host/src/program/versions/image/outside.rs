@@ -101,7 +101,7 @@ impl Search {
                     continue;
                 }
                 if file.is_dir() {
-                    pending.push(path);
+                    pending.extend((!is_supervisors(&entry.path())).then_some(path));
                 } else if changed_at(&file) >= since {
                     found.insert(self.volume_for(&folder));
                 }
@@ -132,6 +132,11 @@ fn is_ignored(path: &Path) -> bool {
         || path.file_name().is_some_and(is_cache)
 }
 
+/// s6 and runit keep a service's status beside a named pipe.
+fn is_supervisors(folder: &Path) -> bool {
+    folder.join("control").symlink_metadata().is_ok_and(|found| found.file_type().is_fifo())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,6 +158,9 @@ mod tests {
         ["srv/shop/shop.db", "srv/uploads/a/b", "var/log/app", "app/__pycache__/a.pyc"]
             .into_iter()
             .for_each(write);
+        write("etc/service/shop/supervise/status");
+        files::make_pipe(&files::changes(home.path()).join("etc/service/shop/supervise/control"))
+            .unwrap();
         drop(outside);
         let expected = ["/srv/shop", "/srv/uploads"].map(|path| Notice::WritesOutside(path.into()));
         assert_eq!(notices.all(), expected.into());

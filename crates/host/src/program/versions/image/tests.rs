@@ -20,7 +20,7 @@ fn built(process: Value) -> Built {
 }
 
 fn asked(image: &Image, port: Option<u16>, volumes: &[&str]) -> Result<ImageRules, String> {
-    ImageRules::asked(&image.config, port, &Vec::from_iter(volumes.iter().map(|&path| path.into())))
+    ImageRules::asked(image, port, &Vec::from_iter(volumes.iter().map(|&path| path.into())))
 }
 
 fn preamble(image: &Image, rules: ImageRules) -> Preamble {
@@ -49,6 +49,25 @@ fn a_start_follows_the_configuration() {
     let volumes = [["Logs", "Logs"], ["data", "srv/shop/data"]]
         .map(|[name, target]| json!({ "name": name, "target": target }));
     assert_eq!(json!(start.folders), json!({ "working": "/srv", "volumes": volumes }));
+}
+
+#[test]
+fn what_docker_runs_is_accepted() {
+    let volumes = json!({ "/data": {}, "/srv/shop": {}, "/etc/passwd": {} });
+    let image = built(json!({ "Entrypoint": [""], "Cmd": ["serve"], "Volumes": volumes })).image();
+    assert_eq!(image.line(None).unwrap(), r#"["serve"]"#);
+    let rules = asked(&image, Some(80), &[]).unwrap();
+    assert_eq!(rules.volumes, ["/srv/shop".to_owned()].into());
+    assert_eq!(image.check(&rules), Ok(()));
+    let named = ["/data:rw", "/app.db", "/new", "/srv/shop"].map(str::to_owned);
+    let doubts = image.doubts(&named);
+    let causes =
+        ["leads into \"/srv/shop\"", "is no folder", "without options", "cannot be a file"];
+    assert_eq!(doubts.len(), causes.len(), "{doubts:?}");
+    assert!(doubts.iter().zip(causes).all(|(doubt, cause)| doubt.contains(cause)), "{doubts:?}");
+    for (name, number) in [("SIGRTMIN+3", 37), ("rtmax-1", 63), ("RTMIN", 34), ("37", 37)] {
+        assert_eq!(built(json!({ "StopSignal": name })).image().config.stop_signal(), Ok(number));
+    }
 }
 
 #[test]
@@ -110,7 +129,7 @@ fn options_that_do_not_fit_are_refused_with_the_remedy() {
     }
     assert_eq!(check(&image, Some(80), &["None"]), Ok(()));
     assert!(check(&image, None, &["none"]).unwrap_err().contains("exposes no port"));
-    let other = json!({ "ExposedPorts": { "80": {}, "443/tcp": {} }, "StopSignal": "RTMIN+3" });
+    let other = json!({ "ExposedPorts": { "80": {}, "443/tcp": {} }, "StopSignal": "RTMIN+31" });
     let other = built(other).image();
     assert!(check(&other, None, &["none"]).unwrap_err().contains("[80, 443]"));
     assert!(check(&other, Some(80), &["none"]).unwrap_err().contains("stop signal"));

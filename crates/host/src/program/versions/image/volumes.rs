@@ -5,9 +5,9 @@
 //! each component must be a real folder. No process of the program runs between check and mount.
 
 use crate::program::{
-    FilesError, ImageConfig, ImageRules, Preamble,
+    FilesError, ImageRules,
     files::{self, copy_entry},
-    rules::volumes::{is_reserved, plain},
+    rules::volumes::is_reserved,
     versions::root::{Found, Lookup},
 };
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ impl Volume {
         Ok(placed)
     }
 
-    fn place(root: &(impl Lookup + ?Sized), path: &str) -> Result<Self, String> {
+    pub(super) fn place(root: &(impl Lookup + ?Sized), path: &str) -> Result<Self, String> {
         let name = PathBuf::from(path.trim_start_matches('/'));
         let target = root.resolve(&name).map_err(|error| format!("the image: {error}"))?;
         if target.to_str().is_none_or(is_reserved) {
@@ -186,37 +186,4 @@ fn create_folder(work: &Path, path: &Path, time: Option<SystemTime>) -> io::Resu
         }
     }
     Ok(Some(is_new))
-}
-
-impl ImageRules {
-    /// Returns the rules that an image and the options `--service-port` and `--volume` ask for.
-    pub fn asked(
-        config: &ImageConfig,
-        port: Option<u16>,
-        named: &[String],
-    ) -> Result<Self, String> {
-        let mut volumes = config.declared_volumes();
-        for path in named {
-            if path.eq_ignore_ascii_case(Preamble::NONE) {
-                volumes.insert(Preamble::NONE.to_owned());
-            } else if path.starts_with('/') && !path.contains(":/") {
-                volumes.insert(plain(path));
-            } else {
-                return Err(format!(
-                    "--volume takes a folder inside the image, such as /data, and not {path:?}; \
-                     --files supplies initial data"
-                ));
-            }
-        }
-        Ok(Self { port, volumes, user: None })
-    }
-}
-
-impl ImageConfig {
-    /// Returns the volumes that the image declares. Those such as `/dev/shm` hold no data.
-    #[must_use]
-    pub fn declared_volumes(&self) -> BTreeSet<String> {
-        let declared = self.process.volumes.keys().map(|path| plain(path));
-        declared.filter(|path| !is_reserved(path)).collect()
-    }
 }

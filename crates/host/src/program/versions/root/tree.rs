@@ -14,7 +14,7 @@ use crate::program::{
     rules::user::Owner,
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, Permissions},
     io::{self, Read as _, Seek as _, SeekFrom},
     ops::Bound,
@@ -59,6 +59,8 @@ pub(super) struct Tree {
     /// About how many bytes of paths were looked up.
     effort: AtomicUsize,
     has_pipes: bool,
+    /// The devices and pipes that were left out.
+    dropped: BTreeSet<PathBuf>,
 }
 
 impl Default for Tree {
@@ -67,6 +69,7 @@ impl Default for Tree {
             nodes: [(PathBuf::new(), FOLDER)].into(),
             effort: AtomicUsize::new(0),
             has_pipes: false,
+            dropped: BTreeSet::new(),
         }
     }
 }
@@ -107,12 +110,21 @@ impl Tree {
             Content::Link(target) => Kind::Link(target),
             Content::HardLink(target) => match self.nodes.get(&target) {
                 Some(first) if first.kind != Kind::Folder => first.kind.clone(),
+                None if self.dropped.contains(&target) => return self.leave_out(path),
                 _ => return refuse(format!("its hard link {path:?} leads to none of its files")),
             },
             Content::Pipe if self.has_pipes => Kind::Pipe,
-            Content::Pipe | Content::Special => return Ok(()),
+            Content::Pipe | Content::Special => return self.leave_out(path),
         };
         self.insert(path, Node { kind, mode, time, owner })
+    }
+
+    fn leave_out(&mut self, path: PathBuf) -> io::Result<()> {
+        // A hard link to a later one is then refused.
+        if check_count(self.dropped.len()).is_ok() {
+            self.dropped.insert(path);
+        }
+        Ok(())
     }
 
     fn note_lookup(&self, path: &Path) {

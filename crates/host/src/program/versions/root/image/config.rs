@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, fmt};
 pub(super) struct Platform {
     os: String,
     architecture: String,
+    pub(super) variant: Option<String>,
 }
 
 impl Platform {
@@ -76,7 +77,7 @@ fn or_default<'de, T: Default + Deserialize<'de>, D: Deserializer<'de>>(
 
 impl ImageConfig {
     pub(super) fn platform(&self) -> Platform {
-        Platform { os: self.os.clone(), architecture: self.architecture.clone() }
+        Platform { os: self.os.clone(), architecture: self.architecture.clone(), variant: None }
     }
 
     pub(super) fn layer_digests(&self) -> &[String] {

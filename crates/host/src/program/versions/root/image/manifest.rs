@@ -37,7 +37,9 @@ struct Document {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Descriptor {
+    media_type: Option<String>,
     digest: String,
     platform: Option<Platform>,
     annotations: Option<BTreeMap<String, String>>,
@@ -70,6 +72,7 @@ pub(super) struct Manifest {
 #[derive(Clone, Default)]
 struct Origin {
     name: Option<String>,
+    variant: Option<String>,
     is_pinned: bool,
 }
 
@@ -81,6 +84,8 @@ struct Search<'a> {
     found: BTreeMap<Digest, (Origin, Manifest)>,
     platforms: BTreeSet<String>,
     has_unpinned: bool,
+    /// The first file that a manifest for this machine names, and that the archive lacks.
+    missing: Option<String>,
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8], name: &str) -> io::Result<T> {
@@ -116,6 +121,12 @@ impl Descriptor {
         Ok(bytes)
     }
 
+    /// Whether it may be an index, a manifest, or an image's configuration.
+    fn is_known(&self) -> bool {
+        let kinds = ["application/vnd.oci.image.", "application/vnd.docker."];
+        self.media_type.as_ref().is_none_or(|own| kinds.iter().any(|kind| own.starts_with(kind)))
+    }
+
     fn name(&self) -> Option<String> {
         NAME_ANNOTATIONS.iter().find_map(|key| self.annotations.as_ref()?.get(*key)).cloned()
     }
@@ -125,13 +136,22 @@ impl Manifest {
     /// Returns the one image for this machine, among those that have the digest `pin`.
     pub(super) fn choose(source: &Source, pin: Option<&Digest>) -> io::Result<Self> {
         let (found, platforms) = Default::default();
-        let mut search =
-            Search { source, pin, documents: 0, found, platforms, has_unpinned: false };
-        if source.find(INDEX)?.is_some() {
+        let mut search = Search {
+            source,
+            pin,
+            documents: 0,
+            found,
+            platforms,
+            has_unpinned: false,
+            missing: None,
+        };
+        let has_index = source.find(INDEX)?.is_some();
+        if has_index {
             search.visit(&source.read(INDEX)?, INDEX, Origin::default())?;
-        } else if source.find(LISTING)?.is_some() {
+        }
+        if search.found.is_empty() && source.find(LISTING)?.is_some() {
             search.visit_listing()?;
-        } else {
+        } else if !has_index {
             return refuse(format!(
                 "it has no {INDEX} and no {LISTING}; make it with `docker save`, or pass the file \
                  of `docker export` with --root"
@@ -154,7 +174,7 @@ impl Search<'_> {
         for listed in parse::<Vec<Listed>>(&self.source.read(LISTING)?, LISTING)? {
             self.count_document()?;
             let origin =
-                Origin { name: listed.repo_tags.unwrap_or_default().pop(), is_pinned: false };
+                Origin { name: listed.repo_tags.unwrap_or_default().pop(), ..Origin::default() };
             let config = self.source.read(&listed.config)?;
             self.consider(config, listed.layers.unwrap_or_default(), origin)?;
         }
@@ -166,7 +186,11 @@ impl Search<'_> {
         origin.is_pinned |= self.pin == Some(&sha256(bytes));
         let Document { manifests, config, layers } = parse(bytes, name)?;
         if let Some(config) = config {
-            let layers = layers.iter().flatten().map(Descriptor::file).collect::<Result<_, _>>()?;
+            let layers = layers.unwrap_or_default();
+            if !config.is_known() || !self.has_all([&config].into_iter().chain(&layers))? {
+                return Ok(());
+            }
+            let layers = layers.iter().map(Descriptor::file).collect::<Result<_, _>>()?;
             return self.consider(config.read(self.source)?, layers, origin);
         }
         for descriptor in manifests.unwrap_or_default() {
@@ -175,10 +199,27 @@ impl Search<'_> {
                 self.note_platform(other);
                 continue;
             }
-            let origin = Origin { name: origin.name.clone().or(descriptor.name()), ..origin };
+            if !descriptor.is_known() || !self.has_all([&descriptor])? {
+                continue;
+            }
+            let name = origin.name.clone().or(descriptor.name());
+            let variant =
+                descriptor.platform.as_ref().and_then(|platform| platform.variant.clone());
+            let origin = Origin { name, variant, ..origin };
             self.visit(&descriptor.read(self.source)?, &descriptor.file()?, origin)?;
         }
         Ok(())
+    }
+
+    /// An archive has the files of only those variants that were pulled.
+    fn has_all<'a>(&mut self, blobs: impl IntoIterator<Item = &'a Descriptor>) -> io::Result<bool> {
+        for blob in blobs {
+            if self.source.find(&blob.file()?)?.is_none() {
+                self.missing.get_or_insert(blob.file()?);
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn note_platform(&mut self, other: &Platform) {
@@ -215,9 +256,14 @@ impl Search<'_> {
 
     fn finish(mut self) -> io::Result<Manifest> {
         if self.found.len() > 1 {
-            let names = self.found.iter().map(|(id, (origin, _))| match &origin.name {
-                Some(name) => format!("{name:?} (sha256:{id})"),
-                None => format!("sha256:{id}"),
+            let names = self.found.iter().map(|(id, (origin, _))| {
+                let variant =
+                    origin.variant.as_ref().map(|variant| format!(" for the variant {variant:?}"));
+                let variant = variant.unwrap_or_default();
+                match &origin.name {
+                    Some(name) => format!("{name:?} (sha256:{id}){variant}"),
+                    None => format!("sha256:{id}{variant}"),
+                }
             });
             let names = Vec::from_iter(names).join(", ");
             return refuse(format!(
@@ -230,6 +276,9 @@ impl Search<'_> {
                 "sha256:{pin} is not its image ID, its manifest or its index; `docker save` may \
                  keep only the ID"
             )),
+            (None, _) if let Some(file) = self.missing => {
+                refuse(format!("it lacks {file:?}; save the image again"))
+            }
             (None, _) if !self.platforms.is_empty() => Err(other_platforms(self.platforms)),
             (None, _) => refuse("it has no image"),
         }

@@ -263,6 +263,26 @@ fn layers_follow_links_inside_the_image_and_keep_its_users() {
 }
 
 #[test]
+fn missing_variants_other_artifacts_and_links_to_devices_are_skipped() {
+    let layer = [(tar::EntryType::Char, "null", ""), (Link, "zero", "null"), (Regular, "a", "1")];
+    let built = Built::new(Value::Null, &[&layer]);
+    let mut files = Files::new();
+    let own = built.manifest(&mut files, <[u8]>::to_vec);
+    let absent = json!({ "digest": digest(b"") });
+    let mut other = blob(&mut files, "no JSON");
+    other["mediaType"] = "application/xml".into();
+    let mut read = |manifests: Value, further: Files| {
+        files.insert("index.json".into(), json!({ "manifests": manifests }).to_string().into());
+        files.extend(further);
+        built.read(&archive(&files), "").map(|image| image.archive.id)
+    };
+    let expected = Ok(built.image().archive.id);
+    assert_eq!(read(json!([absent, other, own]), Files::new()), expected);
+    assert!(read(json!([absent]), Files::new()).unwrap_err().contains("it lacks"));
+    assert_eq!(read(json!([absent]), built.docker()), expected);
+}
+
+#[test]
 fn each_layout_has_its_own_users_and_only_the_old_one_lacks_pipes() {
     let layer = [(Regular, "etc/passwd", "app:x:472:472::/app:/bin/sh\n"), (Fifo, "run/log", "")];
     let built = Built::new(Value::Null, &[&layer]);
