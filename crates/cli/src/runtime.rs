@@ -36,6 +36,24 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
     signals::stop_signal().map_err(|error| Failure::failed("runtime", error))
 }
 
+/// Lets a further signal end this process, while it still cleans up after the first.
+pub(crate) fn exit_at_next_signal() {
+    /// A shell reports this for Ctrl-C.
+    const INTERRUPTED: i32 = 130;
+    let wait = || {
+        block_on(async {
+            stop_signal().ok()?.await;
+            Some(())
+        })
+    };
+    // Without the thread, the clean-up just takes its time.
+    let _ = std::thread::Builder::new().spawn(move || {
+        if let Ok(Some(())) = wait() {
+            std::process::exit(INTERRUPTED);
+        }
+    });
+}
+
 /// See [`signals::end_signal`].
 pub(crate) fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
     signals::end_signal().map_err(|error| Failure::failed("runtime", error))

@@ -10,6 +10,7 @@
 //! | [`compare`] | finds where two responses differ |
 //! | [`checkpoint`] | restarts a program from its files between requests |
 //! | [`timing`] | pauses between requests, and slows a start |
+//! | [`tls`] | finds a program that speaks TLS |
 //! | [`cause`] | guesses the cause of a difference, and suggests a fix |
 //! | [`durations`] | finds durations, and the body rules that remove them |
 //! | [`record`] | writes the requests of a person or a client to a file |
@@ -28,12 +29,13 @@ mod report;
 mod search;
 mod settings;
 mod timing;
+mod tls;
 
 use crate::{
     Console, Exit, Failure,
     files::{load_config, load_sequencer},
     notices::note_if_untraced,
-    runtime::{block_on, stop_signal},
+    runtime::{block_on, exit_at_next_signal, stop_signal},
     setup::{ProgramArguments, check_root, drop_missing_mechanisms, warn_of_ignored},
 };
 use instances::Service;
@@ -48,6 +50,9 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+
+/// Many programs have a timer of one minute.
+const PAUSE_SECONDS: u64 = 70;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Doctor {
@@ -96,7 +101,7 @@ pub(crate) struct Determinism {
     #[arg(long, value_name = "FILE", requires = "program", conflicts_with = "replay")]
     record: Option<PathBuf>,
     /// With --run, also check that a pause this long, or a start this much slower, changes no
-    /// response. That sends the last requests a second time. 0 skips it [default: 35]
+    /// response. That sends the last requests a second time. 0 skips it [default: 70]
     #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(..=3_600))]
     pause: Option<u64>,
@@ -138,7 +143,7 @@ impl Determinism {
         }
         let search = Search {
             replay: &replay,
-            pause: Duration::from_secs(self.pause.unwrap_or(35)),
+            pause: Duration::from_secs(self.pause.unwrap_or(PAUSE_SECONDS)),
             console,
         };
         let (first, best) = block_on(async {
@@ -146,6 +151,7 @@ impl Determinism {
             tokio::select! {
                 found = search.run(settings) => found,
                 () = stop => {
+                    exit_at_next_signal();
                     Err(Failure::failed("stopped", "stopped before the check was complete"))
                 }
             }
@@ -270,9 +276,10 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
             let reason = format!("no checkpoint or deployment could finish: {}", problem.reason);
             console.warning(problem.code, &reason)
         }
-        Some(Err(it)) => {
-            console.note(format_args!("do not use --checkpoint-entries: {}", it.reason))
-        }
+        Some(Err(it)) => console.note(format_args!(
+            "do not use --checkpoint-entries: {}; each deployment restarts it in the same way",
+            it.reason
+        )),
         Some(Ok(())) if has_requests && last.untested.is_none() => console.note(
             "these answers survive checkpoints, but the test covers only these requests; omit \
              --checkpoint-entries if others keep state in memory",

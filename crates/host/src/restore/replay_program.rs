@@ -177,6 +177,11 @@ impl ReplayProgram {
         Ok(())
     }
 
+    /// Returns the folder of the last checkpoint.
+    pub fn kept_folder(&self) -> Option<PathBuf> {
+        self.start.kept_folder().map(PathBuf::from)
+    }
+
     /// Replaces the last checkpoint with what another replica would fetch of it. Returns the hash
     /// of each of its entries.
     pub fn pack_and_unpack(&mut self) -> Result<BTreeMap<PathBuf, Digest>, InstanceProblem> {

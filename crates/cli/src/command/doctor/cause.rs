@@ -7,7 +7,7 @@ use serde_json::Value;
 /// The directory names and host names of the two instances.
 pub(super) const INSTANCE_NAMES: [&str; 2] = ["first", "second"];
 
-/// The likely cause of a difference, guessed from the two values alone.
+/// The likely cause of a difference, mostly guessed from the two values alone.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Cause {
@@ -41,6 +41,8 @@ pub(super) enum Cause {
     SlowStart,
     /// Both of those differ.
     Timing,
+    /// A read differs only until it is repeated.
+    Background,
     /// None of these.
     Unknown,
 }
@@ -112,6 +114,10 @@ impl Cause {
                 "likely cause: a timer, a monotonic clock or racing threads. It showed after a \
                  pause and after a slow start, so a restart would fail. Fix: switch off \
                  background jobs, and measure time by the wall clock"
+            }
+            Self::Background => {
+                "likely cause: work after an earlier response, because a repeated read agreed. \
+                 Fix: finish each write before its response"
             }
             Self::Unknown => {
                 "unknown cause: something differs between the processes. Fix: check the common \

@@ -6,19 +6,26 @@ use super::{
     instances::Launcher,
     settings::Settings,
 };
-use quorate_config::init::ProgramSpec;
 use quorate_host::{
-    CallRules, InstanceProblem, ReplayProgram, ServiceInstance, program::ProgramPlan,
+    CallRules, InstanceProblem, ReplayProgram, ServiceInstance,
+    program::{Mechanism, ProgramPlan},
 };
 use quorate_types::{Call, Digest, Request};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    time::Duration,
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
 };
 
 /// How many differing files are named.
 const FILES_MAX: usize = 8;
+
+/// How much of a file is read to tell whether it is a log.
+const LOG_BYTES_MAX: u64 = 4 << 20;
+
+const FIXED_FOR_FILES: &str = "the instances' files are equal only with `fixed-addresses`, which \
+    makes exploits easier; without it, the log cannot be pruned";
 
 /// Whether the answers survive checkpoints, or `None` if the requests cannot tell.
 pub(super) type Verdict = Option<Result<(), InstanceProblem>>;
@@ -29,6 +36,9 @@ struct Run {
     answers: Vec<CallResult>,
     /// The files at its last checkpoint.
     files: BTreeMap<PathBuf, Digest>,
+    /// The folder of that checkpoint, and the one in which the instance went on.
+    kept: PathBuf,
+    home: PathBuf,
 }
 
 pub(super) fn is_write(request: &Request) -> bool {
@@ -49,29 +59,54 @@ pub(super) fn is_meaningful(calls: &[Call]) -> bool {
     calls.iter().rev().skip(1).any(|it| is_write(&it.request))
 }
 
-/// Compares two instances that have checkpoints with each other, and with one that has none.
+/// Compares two instances that have checkpoints with each other, and with one that has none. If
+/// only their files differ, it adds fixed addresses, provided that those help.
 pub(super) async fn check(
     launcher: &Launcher,
-    (spec, settings): (&ProgramSpec, &Settings),
+    settings: &mut Settings,
     calls: &[Call],
     plain: &[CallResult],
     notes: &mut Vec<String>,
 ) -> Verdict {
+    let runs = match run_both(launcher, settings, calls, "kept").await? {
+        Ok(runs) => runs,
+        Err(problem) => return Some(Err(problem)),
+    };
+    let verdict = judge(calls, plain, &runs, notes);
+    let Some(warning) = differing_files(&runs) else { return verdict };
+    let mut fixed = settings.clone();
+    if !matches!(verdict, Some(Err(_)))
+        && !differing_paths(&runs).into_iter().any(|path| runs[0].has_appended_text(path))
+        && fixed.add_mechanisms(&[Mechanism::FixedAddresses].into())
+        && let Some(Ok(again)) = run_both(launcher, &fixed, calls, "fixed").await
+        && differing_paths(&again).is_empty()
+        && judge(calls, plain, &again, &mut Vec::new()) == verdict
+    {
+        *settings = fixed;
+        notes.push(FIXED_FOR_FILES.to_owned());
+    } else {
+        notes.push(warning);
+    }
+    verdict
+}
+
+/// Returns `None` unless replicas would start the program themselves.
+async fn run_both(
+    launcher: &Launcher,
+    settings: &Settings,
+    calls: &[Call],
+    name: &str,
+) -> Option<Result<[Run; 2], InstanceProblem>> {
     let mut runs = [Run::default(), Run::default()];
     for (number, run) in runs.iter_mut().enumerate() {
-        let mut plan = launcher.plan(spec, number, settings);
+        let mut plan = launcher.plan(settings.spec()?, number, settings);
         // Each needs its own store, which lies beside its folder.
-        plan.home = plan.home.with_extension("kept").join("program");
-        if spec.checkpoint_entries.is_none() {
-            // A mere note is not worth a long wait.
-            plan.saving.timeout = Duration::from_secs(5);
-        }
+        plan.home = plan.home.with_extension(name).join("program");
         if let Err(problem) = run.send_all(plan, &settings.rules, calls).await {
             return Some(Err(problem));
         }
     }
-    notes.extend(differing_files(&runs));
-    judge(calls, plain, &runs, notes)
+    Some(Ok(runs))
 }
 
 fn judge(
@@ -106,9 +141,16 @@ fn judge(
     verdict
 }
 
-fn differing_files([one, other]: &[Run; 2]) -> Option<String> {
+fn differing_paths([one, other]: &[Run; 2]) -> BTreeSet<&PathBuf> {
     let mut paths = BTreeSet::from_iter(one.files.keys().chain(other.files.keys()));
     paths.retain(|path| one.files.get(*path) != other.files.get(*path));
+    paths
+}
+
+fn differing_files(runs: &[Run; 2]) -> Option<String> {
+    let paths = differing_paths(runs);
+    let has_log = paths.iter().any(|path| runs[0].has_appended_text(path));
+    let advice = if has_log { "; write logs to standard output, or outside the state" } else { "" };
     let describe = |path: &&PathBuf| {
         if path.as_os_str() == "index" {
             "names or modes".to_owned()
@@ -124,12 +166,27 @@ fn differing_files([one, other]: &[Run; 2]) -> Option<String> {
     (!paths.is_empty()).then(|| {
         format!(
             "warning: the instances' files differ ({names}), so the log cannot be pruned, and a \
-             new member replays all of it; write logs to standard output or to TMPDIR"
+             new member replays all of it{advice}"
         )
     })
 }
 
 impl Run {
+    /// Whether a file of the last checkpoint is text, and is named as a log or has grown since.
+    fn has_appended_text(&self, path: &Path) -> bool {
+        let [kept, later] = [&self.kept, &self.home].map(|folder| {
+            let mut bytes = Vec::new();
+            // The program may have made it a link or a named pipe.
+            let path = Some(folder.join(path))
+                .filter(|path| path.symlink_metadata().is_ok_and(|file| file.is_file()))?;
+            File::open(path).ok()?.take(LOG_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+            Some(bytes)
+        });
+        let Some((kept, later)) = kept.zip(later) else { return false };
+        let has_grown = later.len() > kept.len() && later.starts_with(&kept);
+        !later.contains(&0) && (has_grown || path.extension().is_some_and(|name| name == "log"))
+    }
+
     /// Sends the calls, with a checkpoint midway and one after the last write.
     async fn send_all(
         &mut self,
@@ -141,6 +198,7 @@ impl Run {
             .iter()
             .take(calls.len().saturating_sub(1))
             .rposition(|call| is_write(&call.request));
+        self.home.clone_from(&plan.home);
         let mut program = ReplayProgram::new(plan)?;
         let mut client = ServiceInstance::new(program.restart().await?, rules.clone());
         for (at, call) in calls.iter().enumerate() {
@@ -156,6 +214,7 @@ impl Run {
                 drop(client);
                 program.checkpoint(call.index.next(), call.time, None).await?;
                 self.files = program.pack_and_unpack()?;
+                self.kept = program.kept_folder().unwrap_or_default();
                 client = ServiceInstance::new(program.restart().await?, rules.clone());
             }
         }
@@ -208,5 +267,17 @@ mod tests {
         };
         assert!(differing_files(&[1, 2].map(run)).unwrap().contains("(\"log\")"));
         assert_eq!(differing_files(&[1, 1].map(run)), None);
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [kept, home] = folders.each_ref().map(|folder| folder.path().to_owned());
+        let runs = [1, 2].map(|hash| Run { kept: kept.clone(), home: home.clone(), ..run(hash) });
+        for (later, is_log) in
+            [("a\nb\n", true), ("a\n", false), ("b\na\n", false), ("a\n\0", false)]
+        {
+            for (folder, text) in [(&kept, "a\n"), (&home, later)] {
+                std::fs::create_dir_all(folder.join("work")).unwrap();
+                std::fs::write(folder.join("work/log"), text).unwrap();
+            }
+            assert_eq!(differing_files(&runs).unwrap().contains("write logs"), is_log, "{later}");
+        }
     }
 }

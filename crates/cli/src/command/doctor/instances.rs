@@ -111,6 +111,9 @@ pub(super) struct Instance {
     shell: Option<ShellProgram>,
     managed: Option<ManagedProgram>,
     seen: Observations,
+    address: String,
+    /// Whether a call has got anything but a failure or the status 400.
+    has_served: bool,
 }
 
 /// Starts the instances. It owns their temporary directory, and removes it when dropped.
@@ -219,6 +222,8 @@ impl Launcher {
         let mut instance = Instance {
             client: ServiceInstance::new(endpoint.clone(), settings.rules.clone()),
             seen: Observations::default(),
+            address: endpoint.address().to_owned(),
+            has_served: false,
             port,
             shell,
             managed,
@@ -316,6 +321,18 @@ impl Instance {
         self.managed.iter().flat_map(ManagedProgram::runtimes).collect()
     }
 
+    /// Refuses a program that has served nothing, because it speaks TLS.
+    pub(super) async fn check_plain(&self) -> Result<(), Failure> {
+        if self.has_served || !super::tls::is_spoken_at(&self.address).await {
+            return Ok(());
+        }
+        Err(Failure::failed(
+            "doctor-start",
+            "the program speaks TLS, but replicas call it with plain HTTP",
+        )
+        .hint("switch its TLS off, or name another port; the gateways serve HTTPS to clients"))
+    }
+
     /// Stops the program the way a replica does.
     pub(super) async fn stop(mut self) -> Observations {
         self.seen.runtimes = self.runtimes();
@@ -360,6 +377,7 @@ impl Instance {
         let began = Instant::now();
         let result = self.client.call(call).await;
         self.seen.slowest_call = self.seen.slowest_call.max(began.elapsed());
+        self.has_served |= result.as_ref().is_ok_and(|response| response.status != 400);
         result.map_err(|error| error.to_string())
     }
 

@@ -3,11 +3,12 @@
 use crate::{Failure, files::read_text};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use http::Method;
 use quorate_host::program::Mechanism;
 use quorate_proof::{ChainRules, Coverage, passing::FieldRules};
 use quorate_types::{Call, Digest, Index, Request, Salt, UnixMillis};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::{Deserializer, Value};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -31,7 +32,7 @@ pub(super) struct Line {
     pub(super) path: String,
     #[serde(default)]
     pub(super) headers: BTreeMap<String, String>,
-    /// A string is sent unchanged, any other value as JSON.
+    /// A string is sent unchanged, any other value as JSON, exactly as it is written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) body: Option<Value>,
     /// A body that is not text.
@@ -39,6 +40,40 @@ pub(super) struct Line {
     pub(super) body_base64: Option<String>,
     /// The agreed time at which the request was recorded.
     pub(super) time: Option<u64>,
+}
+
+impl Line {
+    /// Replaces a JSON body with its text in the line. A parsed one has lost digits and order.
+    fn keep_body_as(&mut self, written: &str) {
+        if matches!(self.body, None | Some(Value::Null | Value::String(_))) {
+            return;
+        }
+        let Some(text) = member_text(written, "body") else { return };
+        self.body = Some(text.into());
+        if !self.headers.keys().any(|name| name.eq_ignore_ascii_case("content-type")) {
+            self.headers.insert("content-type".to_owned(), "application/json".to_owned());
+        }
+    }
+}
+
+/// Returns the text of a member of a valid JSON object.
+fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+    // Each value follows one `{`, `:` or `,`.
+    let split_value = |text: &'a str| {
+        let text = text.trim_start().get(1..)?.trim_start();
+        let mut values = Deserializer::from_str(text).into_iter::<IgnoredAny>();
+        values.next()?.ok()?;
+        text.split_at_checked(values.byte_offset())
+    };
+    let mut rest = object;
+    loop {
+        let (key, after_key) = split_value(rest)?;
+        let (value, after_value) = split_value(after_key)?;
+        if serde_json::from_str::<String>(key).ok()? == name {
+            return Some(value);
+        }
+        rest = after_value;
+    }
 }
 
 /// The first line of a recording. Its cookies and ids are valid only under these values.
@@ -154,8 +189,16 @@ fn parse(text: &str, coverage: &Coverage) -> Result<Replay, String> {
         if replay.requests.len() == REQUESTS_MAX {
             return Err(format!("line {number}: more than {REQUESTS_MAX} requests"));
         }
-        let line: Line =
-            serde_json::from_str(line).map_err(|error| format!("line {number}: {error}"))?;
+        let written = line;
+        let mut line: Line =
+            serde_json::from_str(written).map_err(|error| format!("line {number}: {error}"))?;
+        line.keep_body_as(written);
+        let method = Method::from_bytes(line.method.as_bytes());
+        if method.is_err()
+            || method.is_ok_and(|method| [Method::TRACE, Method::CONNECT].contains(&method))
+        {
+            return Err(format!("line {number}: a gateway would refuse this method"));
+        }
         if !line.path.starts_with('/') {
             return Err(format!("line {number}: the path must begin with a slash"));
         }
@@ -235,10 +278,20 @@ mod tests {
     }
 
     #[test]
+    fn a_json_body_is_sent_as_it_is_written() {
+        for body in [r#"{"to": "a,\"body\":", "amount": 25000000000000000001}"#, "1.50", "[ ]"] {
+            let line = format!(r#" {{ "headers": {{"body": "x"}}, "body" : {body}, "path": "/"}}"#);
+            assert_eq!(parse(&line, &Coverage::default()).unwrap().requests[0].body, body);
+        }
+    }
+
+    #[test]
     fn an_error_names_the_invalid_line() {
-        for invalid in
-            ["{\"path\":\"/\",\"more\":1}", "{\"method\":\"GET\"}", "GET /", "{\"path\":\"x\"}"]
-        {
+        let methods =
+            ["TRACE", "CONNECT", "A B"].map(|name| format!(r#"{{"method":"{name}","path":"/"}}"#));
+        let others =
+            ["{\"path\":\"/\",\"more\":1}", "{\"method\":\"GET\"}", "GET /", "{\"path\":\"x\"}"];
+        for invalid in methods.iter().map(String::as_str).chain(others) {
             let text = format!("{{\"path\":\"/\"}}\n{invalid}");
             let reason = parse(&text, &Coverage::default()).err().unwrap();
             assert!(reason.starts_with("line 2: "), "{reason}");

@@ -66,6 +66,10 @@ impl Report {
         let mut report = Self { requests: requests.len(), ..Self::default() };
         let (mut differing, mut remaining) = (BTreeSet::new(), BTreeSet::new());
         let mut finding_indices = BTreeMap::new();
+        // Of a request that is repeated, this has the last pair.
+        let pairs = results[0].iter().zip(results[1]);
+        let agrees_at_last =
+            BTreeMap::from_iter(schedule.iter().zip(pairs.map(|(a, b)| a.is_ok() && a == b)));
         for ((position, a), b) in schedule.iter().zip(results[0]).zip(results[1]) {
             let Some(request) = requests.get(*position) else { continue };
             if let (Ok(a), Ok(b)) = (a, b)
@@ -73,7 +77,10 @@ impl Report {
             {
                 durations::add_rules(&request.path, &a.body, &b.body, &mut report.body_rules);
             }
-            for difference in compare(a, b, ports) {
+            for mut difference in compare(a, b, ports) {
+                if difference.cause == Cause::Unknown && agrees_at_last[position] {
+                    difference.cause = Cause::Background;
+                }
                 differing.insert(position);
                 if !is_configurable(&difference.location, difference.cause) {
                     remaining.insert(position);
@@ -139,11 +146,9 @@ impl Report {
         self.differing == 0
     }
 
-    /// Whether both have findings for the same requests.
-    pub(super) fn is_like(&self, other: &Self) -> bool {
-        let requests =
-            |report: &Self| BTreeSet::from_iter(report.findings.iter().map(|it| it.first));
-        (self.differing, requests(self)) == (other.differing, requests(other))
+    /// Whether fewer requests differ than in another report.
+    pub(super) fn has_fewer(&self, other: &Self) -> bool {
+        self.differing < other.differing
     }
 
     pub(super) fn has_unexplained(&self) -> bool {
@@ -278,5 +283,23 @@ fn is_configurable(location: &Location, cause: Cause) -> bool {
             DROPPABLE_HEADERS.contains(&name.as_str()) || is_rate_limit || cause == Cause::Duration
         }
         _ => cause == Cause::Spelling,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::replay, *};
+    use quorate_types::Response;
+
+    #[test]
+    fn a_read_that_agrees_when_it_is_repeated_suggests_background_work() {
+        let cause = |bodies: [&'static str; 2]| {
+            let result = |body: &'static str| Ok(Response::new(200).with_body("text/plain", body));
+            let results = [["done", "done"].map(result), bodies.map(result)];
+            let results = results.each_ref().map(|results| &results[..]);
+            Report::new(&replay::probes().requests, &[0, 0], results, [1, 2]).findings[0].cause
+        };
+        assert_eq!(cause(["queued", "done"]), Cause::Background);
+        assert_eq!(cause(["queued", "queued"]), Cause::Unknown);
     }
 }

@@ -25,6 +25,9 @@ const CONFIRMATIONS: usize = 2;
 /// replay after a request that crashes the program.
 const CHECKPOINT_ENTRIES: u64 = 10_000;
 
+/// About how often the checks after the first comparison start the program.
+const FURTHER_STARTS: u32 = 10;
+
 const SLOW_RESTARTS: &str = "warning: the program finishes writes after its responses, so restarts \
     are slow: a replay must repeat the clients' pauses";
 
@@ -56,6 +59,13 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    /// Whether it has got further than another attempt, or has fewer findings at the same check.
+    fn is_better_than(&self, other: &Self) -> bool {
+        let has_got_further = self.has_paused && !other.has_paused;
+        let has_fewer = self.has_paused == other.has_paused && self.report.has_fewer(&other.report);
+        self.report.is_clean() || has_got_further || has_fewer
+    }
+
     /// Returns a warning if the program has several workers, and may keep state in their memory.
     pub(super) fn workers_warning(&self) -> Option<String> {
         let forgets =
@@ -92,7 +102,7 @@ impl Search<'_> {
             let Some((settings, guess)) = last.next_settings(&mut guesses) else { break };
             self.progress(&format!("trying {}", settings.options().unwrap_or_default()));
             match self.attempt(settings).await {
-                Ok(next) if guess.is_some() && next.report.is_like(&last.report) => {}
+                Ok(next) if guess.is_some() && !next.is_better_than(last) => {}
                 Ok(next) if guess.is_some() && self.was_luck(&next, last).await? => {}
                 Ok(next) => best = Some(next),
                 Err(failure) => {
@@ -134,6 +144,10 @@ impl Search<'_> {
         let calls = replay.calls(launcher.start_time());
         let mut first = launcher.instance(&settings, 0).await?;
         let expected = first.send_all(&calls).await;
+        if let Err(failure) = first.check_plain().await {
+            first.stop().await;
+            return Err(failure);
+        }
         let mut second = launcher.instance(&settings, 1).await?;
         let results = second.send_all(&calls).await;
         let ports = [first.port, second.port];
@@ -153,7 +167,10 @@ impl Search<'_> {
                 (TimingCheck::new(replay, &calls, self.pause), self.pause.as_secs());
             if report.is_clean() && seconds > 0 {
                 has_paused = true;
-                self.progress(&format!("checking a slow start, and a pause of {seconds} s"));
+                let minutes = (2 * self.pause + FURTHER_STARTS * seen.start).as_secs().div_ceil(60);
+                self.progress(&format!(
+                    "checking a slow start, a pause of {seconds} s and checkpoints, for about {minutes} min"
+                ));
                 report =
                     timing.run(&launcher, &settings, seen.start.min(seen_second.start)).await?;
             }
@@ -164,7 +181,7 @@ impl Search<'_> {
                     notes.push(SLOW_RESTARTS.to_owned());
                 }
                 checkpoints =
-                    checkpoint::check(&launcher, (spec, &settings), &calls, &expected, &mut notes)
+                    checkpoint::check(&launcher, &mut settings, &calls, &expected, &mut notes)
                         .await;
                 let longer =
                     if seconds > 0 { format!(" of more than {seconds} s") } else { String::new() };

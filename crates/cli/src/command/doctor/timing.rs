@@ -105,11 +105,11 @@ impl<'a> TimingCheck<'a> {
         results
     }
 
-    /// Also keeps the recorded pauses, until those add up to three of its own.
+    /// Also keeps the recorded pauses, until those add up to one and a half of its own.
     async fn send_with_pauses(&self, mut instance: Instance) -> Vec<CallResult> {
         // A program may listen before it is ready, which only a replay would notice.
         sleep(self.pause / 10).await;
-        let (mut results, mut left, mut sent) = (Vec::new(), 3 * self.pause, Instant::now());
+        let (mut results, mut left, mut sent) = (Vec::new(), 3 * self.pause / 2, Instant::now());
         for (at, call) in self.plain[..self.before].iter().enumerate() {
             let recorded =
                 call.time.distance(self.plain[at.saturating_sub(1)].time).min(self.pause).min(left);

@@ -32,6 +32,10 @@ impl StartPoint {
         Self { next: FIRST_INDEX, version, time: None, kept: None }
     }
 
+    pub(crate) fn kept_folder(&self) -> Option<&Path> {
+        self.kept.as_ref().map(|kept| kept.folder.as_path())
+    }
+
     /// Reads the layer 2 at this point. Returns `None` at genesis.
     pub(crate) fn read_layer(&self) -> Result<Option<KeptLayer>, FilesError> {
         let read = |folder| KeptLayer::read(folder, self.next).map_err(FilesError::at(folder));

@@ -308,8 +308,8 @@ fn a_stored_image_that_has_changed_is_not_unpacked() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[2 * 512] ^= 1;
     fs::write(&path, bytes).and_then(|()| fs::remove_dir_all(&root)).unwrap();
-    let root = UnpackedRoot { id, layout: Layout::Old };
-    assert!(store.roots().unpack(root).unwrap_err().to_string().contains("layer 1 was changed"));
+    let old = UnpackedRoot { id, layout: Layout::Old };
+    assert!(store.roots().unpack(old).unwrap_err().to_string().contains("layer 1 was changed"));
     assert!(!root.exists() && id.check(&path).is_err());
 }
 
