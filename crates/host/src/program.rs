@@ -19,8 +19,9 @@
 //! | [`versions`] | stores its code by hash, with roots, images and variables |
 //! | `store_folder` | holds versions and states, and what is unfinished or damaged |
 //! | `plan`, `port`, `error` | say what to run, where it listens, and why it does not run |
+//! | `messages` | what the replica tells the tracer |
 //! | `rules` | names the rules under which a version runs |
-//! | `messages`, `notices` | what the replica tells the tracer, and the tracer tells operators |
+//! | `notices` | what the tracer tells operators |
 //! | `descendants`, `exits` | find and kill every process that it started, and read its status |
 //! | `files` | recreates its folder, and lists, hashes and copies files |
 

@@ -45,7 +45,7 @@ const HOST_LAYERS: &str = "worker reads restore layer2 switching status call pro
 
 /// The modules of `host::program`, likewise.
 const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_file preload \
-                              request_starts versions store_folder plan port error rules messages \
+                              request_starts versions store_folder plan port error messages rules \
                               notices descendants exits files";
 
 /// The modules of `cli::audit`, likewise. All of them may use `backup`.

@@ -31,14 +31,15 @@ const GO_UNEDITED: &str = "the mechanism `go` cannot edit one of the program's e
 const SERVER_CRASHED: &str = "was a server, and has crashed, but the program went on; the next \
     checkpoint lacks whatever that server had not saved";
 
-const KILLED_AT_STOP: &str = "got SIGKILL from the program during a stop, so it may not have saved; \
-    give it more time there";
+const KILLED_AT_STOP: &str = "got SIGKILL from the program during a stop, so it may not have \
+    saved; give it more time there";
 
 const STOPS_SLOWLY: &str = "program-stops-slowly";
 const ABANDONED: &str = "did not end at a stop; it had no file of the state open, so it was killed \
     after 3 s, for which clients waited";
-const STOP_NOT_PASSED_ON: &str = "the program does not pass its stop signal on, so clients wait for \
-    half of `save_timeout_ms` at each checkpoint; start the server with `exec`, or forward the signal";
+const STOP_NOT_PASSED_ON: &str = "the program does not pass its stop signal on, so clients wait \
+    for half of `save_timeout_ms` at each checkpoint; start the server with `exec`, or forward the \
+    signal";
 
 /// Something that the tracer or the replica has noticed.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]

@@ -62,7 +62,7 @@ pub(in crate::program) enum Probe {
     EqualNamespaces {
         maps_user: bool,
     },
-    /// The steps of an image's guard, of its init and of its process 1, each in a child of the last.
+    /// The steps of an image's guard, init and process 1, each in a child of the last.
     Image,
     ImageInit,
     Overlay,

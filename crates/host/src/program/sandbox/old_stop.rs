@@ -1,4 +1,4 @@
-//! Stops a program as the editions before 4 do. Their logs replay through this, so it never changes.
+//! Stops a program as the editions before 4 do. Their logs replay through these rules.
 //!
 //! A stop is clean if the program still ran when it began, and every process that init then reaps
 //! ends as `SIGTERM` or an image's own signal asks. Earlier zombies do not count, and neither do

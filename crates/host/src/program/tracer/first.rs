@@ -26,7 +26,7 @@ const STUB: [&[u8]; 4] = [
     &[0xcc; 7],        // int3
 ];
 
-/// Where a thread stands once the reaper has failed to start.
+/// Where a thread is once the reaper has failed to start.
 const STUB_EXIT_AT: u64 = 9;
 
 /// The path takes the place of the random bytes that every process gets.

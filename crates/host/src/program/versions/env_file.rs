@@ -29,13 +29,20 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 const TEXT_BYTES_MAX: usize = 32 << 10;
 
 /// The variables of a file in the format of Docker or dotenv.
-#[derive(Clone, Eq, PartialEq)]
+#[derive(Clone, Eq)]
 pub struct EnvFile {
     /// Where they were read.
     pub path: PathBuf,
     pub(crate) variables: BTreeMap<String, String>,
     /// The names of those in which a shell would expand something.
     with_references: BTreeSet<String>,
+}
+
+/// How a value was quoted does not make the variables other ones.
+impl PartialEq for EnvFile {
+    fn eq(&self, other: &Self) -> bool {
+        self.path == other.path && self.variables == other.variables
+    }
 }
 
 impl fmt::Debug for EnvFile {

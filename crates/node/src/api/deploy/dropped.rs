@@ -93,8 +93,8 @@ fn refusal_of_home(paths: &[&Path], former_user: u32) -> Option<Refusal> {
     }
     let detail = format!(
         "the image's user gets another home, so it may not find this data: {}; keep the user with \
-         --user {former_user}, or first deploy a version whose command moves the data. If the program \
-         finds it anyway, or may lose it, pass {}",
+         --user {former_user}, or first deploy a version whose command moves the data. If the \
+         program finds it anyway, or may lose it, pass {}",
         list(paths),
         discard_options(paths)
     );

@@ -6,8 +6,8 @@
 //! | `export A='b $c'` | everything between the quotes, also across lines |
 //! | `A="b\n"` | likewise, with the [`ESCAPES`] |
 //!
-//! Those formats disagree on `A` alone and on `${A}`, so both are refused. They disagree on `$A` too,
-//! but passwords look like that, so it only gets a warning.
+//! Those formats disagree on `A` alone and on `${A}`, so both are refused. They disagree on `$A`
+//! too, but passwords look like that, so it only gets a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -158,7 +158,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
 
         #[test]
-        fn any_files_give_a_user_with_its_own_group(text in "[a1:,\n]{0,40}", user in "[a1:]{0,4}") {
+        fn a_user_is_in_its_own_group(text in "[a1:,\n]{0,40}", user in "[a1:]{0,4}") {
             let files = UserFiles { users: text.clone().into(), groups: text.into() };
             if let Ok(found) = files.resolve(&user) {
                 prop_assert!(found.groups.contains(&found.ids.group));
