@@ -287,7 +287,20 @@ fn an_old_answer_to_a_request_without_a_key_is_not_accepted() {
 #[ignore = "slow"]
 fn a_thousand_seeds_pass_slow() {
     // Two votes of a Byzantine replica rarely reach one replica in time. Large swarms cover that.
-    assert_coverage(&swarm(0..1_000), &["double-vote"]);
+    // A forged state is as rare, and has its own test.
+    assert_coverage(&swarm(0..1_000), &["double-vote", Behaviour::ForgeState.name()]);
+}
+
+#[test]
+fn a_laggard_refuses_a_forged_state_and_still_catches_up() {
+    for seed in 0..500 {
+        let outcome = run(Plan::draw_with(seed, 4, &[Behaviour::ForgeState], true));
+        assert_eq!(outcome.failures, [], "seed {seed}");
+        if outcome.injected.contains_key(Behaviour::ForgeState.name()) {
+            return assert!(outcome.accusations.contains_key("wrong-state"), "seed {seed}");
+        }
+    }
+    panic!("no laggard has asked the Byzantine replica for a state");
 }
 
 /// `QUORATE_SEED=77 cargo test -p quorate-sim --release -- --ignored one_seed --nocapture`
