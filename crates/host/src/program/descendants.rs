@@ -110,7 +110,16 @@ pub(super) fn has_ended(id: i32) -> bool {
 pub(super) fn reacts_to(process: i32, signal: i32) -> bool {
     let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
     let has = |label| has_signal(&status, label, signal) == Some(true);
-    has("SigCgt:") || has("SigBlk:") || !has("SigIgn:") && is_fatal_by_default(signal)
+    has("SigCgt:")
+        || has("SigBlk:")
+        || !has("SigIgn:") && is_fatal_by_default(signal)
+        || waits_for_signals(process)
+}
+
+/// An init such as tini blocks all signals, but its status hides that while it waits for one.
+fn waits_for_signals(process: i32) -> bool {
+    let call = fs::read_to_string(format!("/proc/{process}/syscall")).unwrap_or_default();
+    call.split(' ').next().and_then(|number| number.parse().ok()) == Some(libc::SYS_rt_sigtimedwait)
 }
 
 pub(super) fn is_fatal_by_default(signal: i32) -> bool {

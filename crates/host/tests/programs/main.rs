@@ -97,6 +97,7 @@ fn main() {
         clock_file::an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends
         traced::a_long_listing_is_sorted_as_a_whole_from_edition_4_on
         traced::python_sources_get_agreed_times_from_edition_4_on
+        stops::an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it
         a_daemon_gets_its_signal_after_the_program_has_exited
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives

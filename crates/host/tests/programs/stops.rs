@@ -151,3 +151,14 @@ pub(crate) fn a_stop_signal_that_can_do_nothing_is_replaced() {
     assert!(has_saved(&image.site, "data/out"));
     assert!(!image.site.plan().notices.all().contains(&Notice::StopNotPassedOn));
 }
+
+pub(crate) fn an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it() {
+    let saving = "trap 'sleep 0.5; printf saved >out; exit 0' USR1; server 80 & wait";
+    let forwarding = format!("({saving}) & trap 'kill -USR1 $!; exit 0' USR1; wait");
+    for (signal, script) in [("WINCH", "exec forward server 80 out"), ("USR1", &forwarding)] {
+        let Some(mut image) = TestImage::new(script, &["server", "forward"]) else { return };
+        image.config["StopSignal"] = signal.into();
+        assert_eq!(checkpoint(image.plan()), Ok(()));
+        assert!(has_saved(&image.site, "data/out"), "{signal}");
+    }
+}

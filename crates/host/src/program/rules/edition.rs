@@ -36,6 +36,8 @@ pub(crate) struct Behaviour {
     pub(crate) dates_touched_files: bool,
     /// Whether a listing is sorted as a whole, and not in the pieces that it is read in.
     pub(crate) sorts_whole_folders: bool,
+    /// Whether it cannot hide its descriptors, which only a tracer of root would still see.
+    pub(crate) stays_inspectable: bool,
 }
 
 impl Behaviour {
@@ -69,6 +71,7 @@ impl Behaviour {
             dates_python: is_new,
             dates_touched_files: is_new,
             sorts_whole_folders: is_new,
+            stays_inspectable: is_new,
         }
     }
 }

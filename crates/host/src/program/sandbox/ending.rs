@@ -48,7 +48,7 @@ pub(super) struct Ending {
     untold: BTreeSet<i32>,
     /// Since when orphans have been waiting for their signal.
     orphans_since: Option<Duration>,
-    /// When a keeper was last seen.
+    /// When a keeper was last seen, or a signal was last sent.
     last_keeper: Duration,
 }
 
@@ -67,6 +67,11 @@ impl Ending {
         if processes().any(|process| process.is_keeper) {
             self.last_keeper = now;
         }
+        // An orphan may first open its file when it gets its signal.
+        if let Some(orphans) = self.take_due_orphans(now, all, is_idle) {
+            self.last_keeper = now;
+            return Step::TellOrphans(orphans);
+        }
         let has_outlived_keepers = now >= self.last_keeper + REST_TIMEOUT;
         if all.is_empty() || has_outlived_keepers && is_idle {
             return Step::Finish(processes().map(|process| process.id).collect());
@@ -74,10 +79,8 @@ impl Ending {
         if now >= self.grace {
             return Step::GiveUp;
         }
-        if let Some(orphans) = self.take_due_orphans(now, all, is_idle) {
-            return Step::TellOrphans(orphans);
-        }
         if now >= self.grace / 2 && is_idle && !self.untold.is_empty() {
+            self.last_keeper = now;
             return Step::TellOverlooked(std::mem::take(&mut self.untold).into_iter().collect());
         }
         Step::Wait
@@ -182,13 +185,19 @@ mod tests {
     }
 
     #[test]
-    fn processes_without_data_are_killed_only_once_they_are_idle() {
+    fn processes_without_data_are_killed_only_after_their_signal_and_once_they_are_idle() {
         check(&[
             (1, "1k 2", "idle", Step::Wait),
             (2, "2o", "idle", Step::TellOrphans(vec![2])),
             (3, "2o", "idle", Step::Wait),
-            (4, "2o", "busy", Step::Wait),
-            (5, "2o", "idle", Step::Finish(vec![2])),
+            (5, "2o", "busy", Step::Wait),
+            (6, "2o", "idle", Step::Finish(vec![2])),
+        ]);
+        check(&[
+            (1, "2o", "busy", Step::Wait),
+            (4, "2o", "idle", Step::TellOrphans(vec![2])),
+            (6, "2o", "idle", Step::Wait),
+            (7, "2o", "idle", Step::Finish(vec![2])),
         ]);
         check(&[(60, "2s", "busy", Step::GiveUp)]);
     }

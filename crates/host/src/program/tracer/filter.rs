@@ -17,7 +17,11 @@ use seccompiler::{
     SeccompCmpOp::{Eq, Gt, Lt, MaskedEq, Ne},
     SeccompCondition, SeccompFilter, SeccompRule, TargetArch,
 };
-use std::{collections::BTreeMap, io, os::fd::OwnedFd};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    os::fd::OwnedFd,
+};
 
 type Rules = BTreeMap<i64, Vec<SeccompRule>>;
 
@@ -80,8 +84,11 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     ];
     rules.insert(libc::SYS_futex, vec![SeccompRule::new(has_deadline)?]);
     for (call, position) in SENDING_CALLS {
-        let further = if behaviour.ends_in_order { &STOP_SIGNALS[..] } else { &[] };
-        for signal in [&[libc::SIGKILL], further].concat() {
+        let mut signals = BTreeSet::from([libc::SIGKILL]);
+        if behaviour.ends_in_order {
+            signals.extend(STOP_SIGNALS.into_iter().chain([program.stop_signal]));
+        }
+        for signal in signals {
             stop_at(&mut rules, call, &[(position, signal)])?;
         }
     }
@@ -98,6 +105,9 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
         pass_direct_calls(&mut rules, behaviour)?;
         rules.insert(libc::SYS_seccomp, Vec::new());
         stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_SECCOMP)])?;
+    }
+    if behaviour.stays_inspectable {
+        stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_DUMPABLE), (1, 0)])?;
     }
     if behaviour.is_process_one {
         rules.insert(libc::SYS_exit_group, Vec::new());

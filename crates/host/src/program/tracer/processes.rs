@@ -17,6 +17,7 @@ use crate::program::{
     descendants::{kill_tree, name_of},
     exits::RunningProcess,
     notices::print_line,
+    rules::edition::Behaviour,
 };
 use nix::unistd::Pid;
 use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
@@ -24,7 +25,7 @@ use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 pub(super) struct Processes {
     init: i32,
     stop_signal: i32,
-    judges_stop: bool,
+    behaviour: Behaviour,
     pub(super) family: Family,
     pub(super) keepers: Keepers,
     pub(super) deaths: Deaths,
@@ -40,7 +41,7 @@ impl Processes {
         Self {
             init,
             stop_signal: program.stop_signal,
-            judges_stop: program.behaviour.ends_in_order,
+            behaviour: program.behaviour,
             family: Family::default(),
             keepers: Keepers::new(program),
             deaths: Deaths::new(init, program.edition),
@@ -98,6 +99,12 @@ impl Processes {
     pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
         if call.thread.0.as_raw() == self.init {
             return self.deaths.handle(call);
+        }
+        // The filter stops at this option only if it would switch that off.
+        let hides =
+            call.number == libc::SYS_prctl && call.arguments[0] as i32 == libc::PR_SET_DUMPABLE;
+        if hides && self.behaviour.stays_inspectable {
+            return Some(Action::Return(0));
         }
         if let Some(stopping) = &mut self.stopping {
             stopping.on_call(call, &mut self.family);
@@ -186,7 +193,7 @@ impl Processes {
     /// Notes that a stop begins. Returns the first process, unless it has ended.
     pub(super) fn begin_stop(&mut self) -> Option<i32> {
         self.crashes.on_stop();
-        self.stopping = Some(Stopping::new(self.stop_signal, self.judges_stop));
+        self.stopping = Some(Stopping::new(self.stop_signal, self.behaviour.ends_in_order));
         self.family.first.filter(|first| self.family.members.contains_key(first))
     }
 

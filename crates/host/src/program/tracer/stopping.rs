@@ -20,7 +20,7 @@ use libc::{SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use nix::unistd::Pid;
 use std::{collections::BTreeSet, os::unix::process::ExitStatusExt as _, process::ExitStatus};
 
-/// The signals with which one process tells another to stop.
+/// The signals with which one process tells another to stop, besides an image's own.
 pub(super) const STOP_SIGNALS: [i32; 3] = [SIGINT, SIGQUIT, SIGTERM];
 
 /// A keeper that has failed, and that its parent may still reap.
@@ -52,7 +52,8 @@ impl Stopping {
 
     /// Watches the calls, because a process that waits for a signal never stops for it.
     pub(super) fn on_call(&mut self, call: &SystemCall, family: &mut Family) -> Option<()> {
-        let signal = kills::signal_of(call).filter(|signal| STOP_SIGNALS.contains(signal))?;
+        let is_stop = |signal: &i32| STOP_SIGNALS.contains(signal) || *signal == self.stop_signal;
+        let signal = kills::signal_of(call).filter(is_stop)?;
         let target = Target::of(call);
         let sender = family.process_of(call.thread)?;
         for process in family.members.keys().copied() {
