@@ -23,10 +23,11 @@ __attribute__((weak)) int RAND_set_rand_method(const struct method *method);
 
 static long call(long number, long first, long second, long mark) {
     register long fourth __asm__("r10") = mark;
-    __asm__ volatile("syscall"
-                     : "+a"(number)
-                     : "D"(first), "S"(second), "d"(0), "r"(fourth)
-                     : "rcx", "r11", "memory");
+    /* The program's next `getrandom` must not find the mark left over. */
+    __asm__ volatile("syscall; xor %%r10d, %%r10d"
+                     : "+a"(number), "+r"(fourth)
+                     : "D"(first), "S"(second), "d"(0)
+                     : "rcx", "r11", "memory", "cc");
     return number;
 }
 

@@ -425,7 +425,7 @@ impl Tracer {
             return None;
         }
         (self.clock.handle(call))
-            .or_else(|| self.devices.handle(call, &mut self.streams))
+            .or_else(|| self.devices.handle(call, &mut self.streams, &mut self.processes.family))
             .or_else(|| self.answer_as_user(call))
             .or_else(|| self.network.handle(call))
             .or_else(|| self.listings.handle(call))

@@ -3,7 +3,9 @@
 //! Opening a random device returns an inherited descriptor, so that few other reads have to stop.
 //! The program cannot close that descriptor by the usual means.
 
-use super::{Action, OpenedFiles, SystemCall, Thread, TracedProgram, randomness::Streams};
+use super::{
+    Action, OpenedFiles, SystemCall, Thread, TracedProgram, family::Family, randomness::Streams,
+};
 use crate::program::clock_file;
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use std::{
@@ -82,7 +84,12 @@ impl Devices {
         self.uuids.remove(&process);
     }
 
-    pub(super) fn handle(&mut self, call: &SystemCall, streams: &mut Streams) -> Option<Action> {
+    pub(super) fn handle(
+        &mut self,
+        call: &SystemCall,
+        streams: &mut Streams,
+        family: &mut Family,
+    ) -> Option<Action> {
         let thread = call.thread;
         let (file, [address, size]) = match (call.number, call.arguments) {
             (libc::SYS_getrandom, [address, size, ..]) => (None, [address, size]),
@@ -116,12 +123,14 @@ impl Devices {
         let is_bulk = |file: u64| {
             self.edition > 0 && (file as i32 == libc::STDIN_FILENO || size >= BULK_BYTES_MIN)
         };
+        let is_first = self.agrees_openssl && call.arguments[3] == FIRST_DRAW;
         let bytes = match file {
             Some(file) if original(thread, file)? == UUID => {
                 self.read_uuid(thread.process()?, size, streams)
             }
             Some(file) if is_bulk(file) => streams.draw_private(thread.process()?, size)?,
-            None if self.agrees_openssl && call.arguments[3] == FIRST_DRAW => {
+            // Once a worker serves, its draws must not depend on which requests it has got.
+            None if is_first && !family.member_of(thread)?.has_accepted => {
                 streams.draw_first(thread.process()?, size)?
             }
             _ => streams.draw_shared(size)?,

@@ -22,6 +22,8 @@ pub(super) struct Member {
     pub(super) is_keeper: bool,
     /// Whether it has made a socket listen.
     pub(super) is_server: bool,
+    /// Whether it has accepted a connection.
+    pub(super) has_accepted: bool,
     /// The signals that other processes have sent to a server, one in each bit.
     pub(super) received: u128,
     /// Its name, once it is about to end with an error.

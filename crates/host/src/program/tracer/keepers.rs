@@ -39,6 +39,7 @@ impl Keepers {
                 return self.note_holder(thread, family).and(None);
             }
             (libc::SYS_accept | libc::SYS_accept4, _) => {
+                family.member_of(thread)?.has_accepted = true;
                 return self.note_holder(thread, family).and(None);
             }
             (libc::SYS_open, [_, flags, ..]) | (libc::SYS_openat, [_, _, flags, ..]) => {
