@@ -19,6 +19,7 @@ pub(super) mod entries;
 pub(super) mod file_times;
 mod local;
 pub(crate) mod room;
+mod unlocked;
 
 pub(crate) use copying::{Holes, hole_bytes, mirror, write_sparsely};
 pub(crate) use entries::{

@@ -97,9 +97,11 @@ impl ProgramPlan {
     }
 
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
-        let Behaviour { dates_python, dates_touched_files, .. } = Behaviour::of(&self.rules());
+        let Behaviour { dates_python, dates_touched_files, dates_all_files, .. } =
+            Behaviour::of(&self.rules());
         let keeps_set_times = self.rules().edition >= 3;
-        let rules = DatingRules { keeps_set_times, dates_python, dates_touched_files };
+        let rules =
+            DatingRules { keeps_set_times, dates_python, dates_touched_files, dates_all_files };
         let times = FileTimes::watch(&self.home, start, rules);
         let times =
             times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;

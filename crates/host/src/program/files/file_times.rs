@@ -6,6 +6,7 @@
 //!
 //! From edition 3 on, a time that the program has set to a whole millisecond stays.
 
+use super::unlocked::UnlockedFolder;
 use crate::program::{FilesError, files};
 use quorate_system::files::short;
 use rustix::{
@@ -38,6 +39,8 @@ const PROBE_NANOS: i64 = 123_456_789;
 #[derive(Debug)]
 pub(crate) struct FileTimes {
     events: OwnedFd,
+    /// The folders of the state, and all that are watched below them.
+    roots: Vec<PathBuf>,
     folders: HashMap<i32, PathBuf>,
     /// The time for the files that are written now.
     time: Option<SystemTime>,
@@ -50,6 +53,7 @@ pub(crate) struct DatingRules {
     pub(crate) keeps_set_times: bool,
     pub(crate) dates_python: bool,
     pub(crate) dates_touched_files: bool,
+    pub(crate) dates_all_files: bool,
 }
 
 impl FileTimes {
@@ -60,13 +64,15 @@ impl FileTimes {
         rules: DatingRules,
     ) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        let mut file_times = Self { events, folders: HashMap::new(), time, rules };
+        let mut file_times =
+            Self { events, roots: vec![files::work(home)], folders: HashMap::new(), time, rules };
         file_times.add(files::work(home), &mut BTreeSet::new());
         Ok(file_times)
     }
 
     /// Also watches the program's `$HOME`.
     pub(crate) fn with_user_home(mut self, home: &Path) -> Self {
+        self.roots.push(files::user_home(home));
         self.add(files::user_home(home), &mut BTreeSet::new());
         self
     }
@@ -79,10 +85,31 @@ impl FileTimes {
             for path in
                 paths.iter().filter(|path| self.rules.dates_python || !files::is_python(path))
             {
-                if !(self.rules.keeps_set_times && has_set_time(path)) {
-                    let _ = files::set_time(path, time);
-                }
+                let _ = self.even_if_locked(path, || {
+                    if self.rules.keeps_set_times && has_set_time(path)? {
+                        return Ok(());
+                    }
+                    files::set_time(path, time)
+                });
             }
+        }
+    }
+
+    /// An image's root can write in a folder that a replica without root cannot enter.
+    fn even_if_locked<T>(&self, path: &Path, step: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match step() {
+            Err(error)
+                if self.rules.dates_all_files
+                    && error.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                let is_own =
+                    |folder: &&Path| self.roots.iter().any(|root| folder.starts_with(root));
+                let folders = Vec::from_iter(path.ancestors().take_while(is_own));
+                let _unlocked =
+                    Vec::from_iter(folders.into_iter().rev().filter_map(UnlockedFolder::new));
+                step()
+            }
+            result => result,
         }
     }
 
@@ -97,6 +124,9 @@ impl FileTimes {
                 Err(Errno::INTR) => continue,
                 Err(_) => break,
             };
+            if event.events().contains(ReadFlags::QUEUE_OVERFLOW) && self.rules.dates_all_files {
+                new.clone_from(&self.roots);
+            }
             if event.events().contains(ReadFlags::IGNORED) {
                 // The folder is gone, and must not count against the limit.
                 self.folders.remove(&event.wd());
@@ -137,8 +167,11 @@ impl FileTimes {
                 return;
             }
             let Ok(path) = short(&folder) else { continue };
-            let Ok(watch) = inotify::add_watch(&self.events, &*path, flags) else { continue };
-            for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            let watched = self.even_if_locked(&folder, || {
+                Ok((inotify::add_watch(&self.events, &*path, flags)?, fs::read_dir(&*path)))
+            });
+            let Ok((watch, entries)) = watched else { continue };
+            for entry in entries.into_iter().flatten().flatten() {
                 found.insert(folder.join(entry.file_name()));
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                     folders.push(folder.join(entry.file_name()));
@@ -150,13 +183,11 @@ impl FileTimes {
     }
 }
 
-fn has_set_time(path: &Path) -> bool {
-    let found = short(path).and_then(|path| path.symlink_metadata());
-    found.is_ok_and(|found| {
-        let times = [[found.mtime(), found.mtime_nsec()], [found.ctime(), found.ctime_nsec()]];
-        let [modified, changed] = times.map(|time| time.map(i64::cast_unsigned));
-        is_set_time(modified, changed)
-    })
+fn has_set_time(path: &Path) -> io::Result<bool> {
+    let found = short(path)?.symlink_metadata()?;
+    let times = [[found.mtime(), found.mtime_nsec()], [found.ctime(), found.ctime_nsec()]];
+    let [modified, changed] = times.map(|time| time.map(i64::cast_unsigned));
+    Ok(is_set_time(modified, changed))
 }
 
 /// Whether somebody has set a modification time, in seconds and nanoseconds. One write in a million
@@ -235,8 +266,12 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = files::work(home.path()).join("app.py");
         fs::create_dir(files::work(home.path())).unwrap();
-        let rules =
-            DatingRules { keeps_set_times: true, dates_python: true, dates_touched_files: true };
+        let rules = DatingRules {
+            keeps_set_times: true,
+            dates_python: true,
+            dates_touched_files: true,
+            dates_all_files: true,
+        };
         let mut file_times = FileTimes::watch(home.path(), Some(UNIX_EPOCH), rules).unwrap();
         let mut time_before = |second| {
             file_times.begin_request(Duration::from_secs(second));
@@ -246,6 +281,23 @@ mod tests {
         assert_eq!([time_before(1), time_before(2)], [0, 0]);
         files::set_time(&path, UNIX_EPOCH + Duration::new(9, 1)).unwrap();
         assert_eq!([time_before(3), time_before(4)], [2, 2]);
+    }
+
+    #[test]
+    fn a_write_is_dated_after_more_changes_than_inotify_holds() {
+        let home = tempfile::tempdir().unwrap();
+        let path = |name: &str| files::work(home.path()).join(name);
+        fs::create_dir(path("")).unwrap();
+        let rules =
+            DatingRules { keeps_set_times: true, dates_all_files: true, ..DatingRules::default() };
+        let mut file_times = FileTimes::watch(home.path(), Some(UNIX_EPOCH), rules).unwrap();
+        let limit = fs::read_to_string("/proc/sys/fs/inotify/max_queued_events").unwrap();
+        for _pair in 0..limit.trim().parse::<u32>().unwrap().min(100_000) / 2 + 1 {
+            fs::write(path("busy"), "a").unwrap();
+        }
+        fs::write(path("last"), "").unwrap();
+        file_times.begin_request(Duration::from_secs(1));
+        assert_eq!(path("last").metadata().unwrap().mtime(), 0);
     }
 
     #[test]

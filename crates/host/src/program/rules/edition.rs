@@ -38,6 +38,8 @@ pub(crate) struct Behaviour {
     pub(crate) sorts_whole_folders: bool,
     /// Whether it cannot hide its descriptors, which only a tracer of root would still see.
     pub(crate) stays_inspectable: bool,
+    /// Whether files get their time in locked folders too, and after more changes than inotify holds.
+    pub(crate) dates_all_files: bool,
 }
 
 impl Behaviour {
@@ -72,6 +74,7 @@ impl Behaviour {
             dates_touched_files: is_new,
             sorts_whole_folders: is_new,
             stays_inspectable: is_new,
+            dates_all_files: is_new,
         }
     }
 }

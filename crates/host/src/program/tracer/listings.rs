@@ -8,6 +8,7 @@
 //! because programs delete entries while they list them.
 
 use super::{Action, AfterCall, SystemCall, Thread};
+use nix::unistd::Pid;
 use rustix::{
     fs::{FileType, Mode, OFlags, PROC_SUPER_MAGIC, RawDir, statfs},
     io::Errno,
@@ -124,8 +125,8 @@ impl Listings {
 /// What the kernel says of a descriptor through which the program may list.
 struct OpenFolder {
     position: u64,
-    /// Linux shows this from version 5.14 on.
-    inode: Option<u64>,
+    /// Its mount and its inode. Linux shows the latter from version 5.14 on.
+    place: [Option<u64>; 2],
 }
 
 impl OpenFolder {
@@ -140,15 +141,17 @@ impl OpenFolder {
         if number("flags:", 8)? & libc::O_PATH as u64 != 0 {
             return None;
         }
-        Some(Self { position: number("pos:", 10)?, inode: number("ino:", 10) })
+        Some(Self {
+            position: number("pos:", 10)?,
+            place: [number("mnt_id:", 10), number("ino:", 10)],
+        })
     }
 
     /// Returns the sorted entries, unless another thread has replaced the descriptor meanwhile.
     fn read(&self, link: &Path) -> Option<Vec<Entry>> {
         let folder =
             rustix::fs::open(link, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()?;
-        let own = fs::read_to_string(format!("/proc/self/fdinfo/{}", folder.as_raw_fd())).ok()?;
-        if self.inode.is_some_and(|inode| !own.contains(&format!("\nino:\t{inode}\n"))) {
+        if Self::of(Thread(Pid::this()), folder.as_raw_fd() as u64)?.place != self.place {
             return None;
         }
         let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
