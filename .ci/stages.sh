@@ -491,15 +491,16 @@ stage_life() {
     "${life[@]}" --with checkpoints --never to-image,to-files \
         --steps '?,migrate,?,to-image,?,erase,?,to-files,?'
     # The exit code 3 says that mounting is not permitted.
-    local count=5
+    local count=6
     "${life[@]}" --with files,checkpoints || { [ $? -eq 3 ]; count=4; }
+    [ $count -eq 4 ] || "${life[@]}" --with files,checkpoints,wrapper --steps '?,fail-save,?,?,?'
     executed "$count" "clusters lost no write in their whole life"
 }
 
 # Lets all members' machines fail in each way.
 stage_failures() {
     local life=(.ci/life/life.py --binary "$BINARY" --port 9000 --with "files,checkpoints") code=0
-    local steps=kill-process,fail-save,fill-disk,flip-bit,sparse-file,disaster
+    local steps=kill-process,crash-server,fail-save,fill-disk,flip-bit,sparse-file,disaster
     "${life[@]}" --worst --steps "$steps" --seed 1 || code=$?
     [ "$code" -ne 3 ] || skipped "mounting is not permitted"
     [ "$code" -eq 0 ]

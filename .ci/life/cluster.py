@@ -22,7 +22,7 @@ from writers import MODEL, FilesWriter, Writer
 
 # `files.py` replaces the shop, so it cannot have these.
 SHOP_FEATURES = ["reads", "outbox", "groups", "cookie", "image"]
-FEATURES = ["checkpoints", "aggregate", "layer2", "files", *SHOP_FEATURES]
+FEATURES = ["checkpoints", "aggregate", "layer2", "files", "wrapper", *SHOP_FEATURES]
 # After a split, g0 owns the first shop and g1 the second.
 SHOPS = ["coffee", "tea"]
 BY_TENANT = ["--by", "path:/shops/{tenant}"]
@@ -37,7 +37,7 @@ BANK_PORT_OFFSET = 900
 SOURCE_FOLDER = Path(__file__).resolve().parent
 # The first source of each program is the one that runs.
 SHOP_SOURCES = ["shop.py"]
-FILES_SOURCES = ["files.py", "folder.py"]
+FILES_SOURCES = ["files.py", "folder.py", "wrapper.sh"]
 # The sandbox may hide an interpreter in a home folder, so the system's comes first.
 PYTHON = shutil.which("python3", path=os.defpath) or sys.executable
 # The placeholder gives each instance a different command line for the same version.
@@ -169,6 +169,7 @@ class Cluster:
             "outbox": self.has("outbox"),
             "cookie": self.has("cookie"),
             "save_bytes": SAVE_BYTES,
+            "has_wrapper": self.has("wrapper"),
         }
         (folder / "version.json").write_text(json.dumps(version))
         if self.has("image"):
@@ -183,6 +184,8 @@ class Cluster:
 
     def options_for_files(self, folder: Path) -> list[object]:
         script = self.sources()[0]
+        if self.has("wrapper"):
+            return ["--run", f"PYTHON={shlex.quote(PYTHON)} exec sh wrapper.sh", "--files", folder]
         if not self.uses_volume:
             return ["--run", f"{COMMAND_PREFIX} {script}", "--files", folder]
         command = f"{ENTER_VOLUME} && exec env {COMMAND_PREFIX} ../{script}"

@@ -28,7 +28,7 @@ from cluster import Cluster
 from commands import Wrong
 from damage import PROCESSES, flip_bit, hashed_state, program_processes, state_files, version_files
 from disks import MIB, SAVE_BYTES
-from folder import LASTING
+from folder import ABORT_CALLS, LASTING
 from members import Member
 from operations import UPLOAD_BYTES, Operation
 
@@ -70,6 +70,11 @@ class Faults:
             print(f"{number.name} for the {name}", end=" ", flush=True)
             wait(self.cluster, try_to_kill, hit, name, number)
             wait_for_writes(self.cluster, 2)
+        self.pass_switch()
+
+    def crash_server(self) -> None:
+        """One request makes the holder abort at every member."""
+        self.perform(Operation("abort", ABORT_CALLS))
         self.pass_switch()
 
     def fail_save(self, group: list[Member]) -> None:

@@ -1,7 +1,8 @@
 """The replicated program of the feature `files`. A POST changes its folder, and a GET describes it.
 
 A second process, the *holder*, counts the writes in its memory, and saves that only on SIGTERM. The
-server survives its death, as a web server survives its database's.
+server survives its death, as a web server survives its database's. Below `wrapper.sh`, a holder
+waits for space on the disk until it is killed.
 """
 
 from __future__ import annotations
@@ -9,9 +10,11 @@ from __future__ import annotations
 import errno
 import json
 import os
+import resource
 import signal
 import socket
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -19,22 +22,31 @@ import folder
 
 VERSION = json.loads(Path("version.json").read_text())
 SAVED = Path.home() / "count"
+ABORT = b"abort"
+
+
+def has_space() -> bool:
+    disk = os.statvfs(".")
+    # A real dump of this size would slow down every checkpoint.
+    return bool(disk.f_bavail * disk.f_frsize >= VERSION["save_bytes"])
 
 
 def hold(channel: socket.socket, count: int) -> None:
     """Adds up the numbers that the server sends, and saves the sum once the program must stop."""
     try:
         for message in iter(lambda: channel.recv(20), b""):
+            if message == ABORT:
+                os.abort()
             count += int(message)
             channel.send(b"%d" % count)
     except ConnectionError:
         # The server has ended in the middle of a request.
         pass
     signal.sigwait([signal.SIGTERM])
-    disk = os.statvfs(".")
-    # A real dump of this size would slow down every checkpoint.
-    if disk.f_bavail * disk.f_frsize < VERSION["save_bytes"]:
-        sys.exit("the disk has too little space for the save")
+    while not has_space():
+        if not VERSION["has_wrapper"]:
+            sys.exit("the disk has too little space for the save")
+        time.sleep(0.1)
     SAVED.with_suffix(".new").write_text(str(count))
     SAVED.with_suffix(".new").replace(SAVED)
 
@@ -44,7 +56,9 @@ def start_holder(count: int) -> socket.socket:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     if os.fork() == 0:
         channel.close()
-        hold(holder_channel, count)
+        # Only a process that listens counts as a server.
+        with socket.create_server(("127.0.0.1", 0)):
+            hold(holder_channel, count)
         sys.exit(0)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
     holder_channel.close()
@@ -63,6 +77,10 @@ class Server:
     def answer(self, method: bytes, body: bytes) -> tuple[int, dict[str, Any]]:
         if method == b"GET":
             return 200, {"count": self.add_to_count(0), "entries": folder.describe("")}
+        if json.loads(body) == folder.ABORT_CALLS:
+            self.holder.send(ABORT)
+            self.holder.recv(20)
+            raise ConnectionError("the holder is gone")
         try:
             results = folder.apply("", json.loads(body))
         except OSError as error:
@@ -95,6 +113,7 @@ class Server:
 def main() -> None:
     # Python ignores this signal, but most programs die of it.
     signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     folder.prepare("")
     server = Server()
     listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))

@@ -16,6 +16,7 @@ from typing import Any, Callable, Iterator
 
 # Operations set only times before 2017. Later times come from a clock, which the model lacks.
 SET_TIME_NS_MAX = 1_500_000_000 * 10**9
+LISTED_COUNT = 130
 CHUNK_BYTES = 1 << 16
 READ_FOLDER = os.O_RDONLY | os.O_DIRECTORY
 
@@ -74,6 +75,24 @@ def measure(path: str) -> list[int]:
         return [os.fstat(file).st_blocks, os.lseek(file, 0, os.SEEK_HOLE)]
 
 
+def read_time(path: str) -> int:
+    """A replay must show the same time."""
+    return os.lstat(path).st_mtime_ns
+
+
+def fill(path: str, number: int) -> None:
+    """Makes a folder whose listing needs several calls, in another order than that of its names."""
+    shutil.rmtree(path, ignore_errors=True)
+    os.mkdir(path)
+    for entry in range(LISTED_COUNT):
+        write_text(f"{path}/{data_of(number + entry, 125).hex()}", "")
+
+
+def is_listed_in_order(path: str) -> bool:
+    names = os.listdir(path)
+    return names == sorted(names)
+
+
 def set_time(path: str, time_ns: int) -> None:
     os.utime(path, ns=(time_ns, time_ns), follow_symlinks=False)
 
@@ -109,6 +128,10 @@ CALLS: dict[str, Callable[..., object]] = {
     "allocate": allocate,
     "borrow-space": borrow_space,
     "measure": measure,
+    "touch": os.utime,
+    "read-time": read_time,
+    "fill": fill,
+    "list": is_listed_in_order,
     "truncate": os.truncate,
     "remove": os.remove,
     "make-folder": os.mkdir,
@@ -124,6 +147,8 @@ CALLS: dict[str, Callable[..., object]] = {
     "nest": nest,
 }
 CALLS_WITH_TWO_PATHS = ["rename", "link"]
+# This request makes the holder abort, so it must have no effect.
+ABORT_CALLS = [["abort"]]
 
 # The description covers `tree`. No checkpoint promises to keep the sockets and PID files in `run`.
 TREE = "tree"

@@ -85,6 +85,8 @@ def parse_options() -> argparse.Namespace:
     add("--timeout", type=int, default=90, help="the seconds until a wait fails")
     options = parser.parse_args()
     needs_shop = options.engine == "ring" or set(options.features) & set(SHOP_FEATURES)
+    if "wrapper" in options.features and "files" not in options.features:
+        parser.error("wrapper needs the feature files")
     if "files" in options.features and needs_shop:
         parser.error(f"files excludes the engine ring, and {', '.join(SHOP_FEATURES)}")
     return options

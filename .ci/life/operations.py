@@ -47,6 +47,10 @@ EDITIONS = {
     "fifo": 3,
     "longest-path": 3,
     "overlong-path": 3,
+    "read-time": 4,
+    "script": 4,
+    "touch": 4,
+    "list": 4,
 }
 # The sandbox may make these fail instead of keeping their results. Each is a single call.
 REFUSABLE = ["attribute", "fifo", "longest-path", "overlong-path"]
@@ -54,6 +58,7 @@ REFUSALS = ["ENOTSUP", "EOPNOTSUPP", "EPERM", "EACCES", "ENAMETOOLONG"]
 
 # Some of these mean something to Quorate elsewhere. The last one is not valid UTF-8.
 NAMES = ["a", "b", "A", "a.db", "a.db-wal", "note", "index", ".git", "node_modules", ".cache"]
+NAMES += ["a.py", "a.db.wal"]
 NAMES += ["quorate.toml", "pyvenv.cfg", "-rf", " ", "...", "a\nb", "a\\b", "*", "é茶", "\udcff"]
 LONGEST_NAME = "n" * 255
 FILE_MODES = [0o644, 0o600, 0o666, 0o755, 0o700, 0o611, 0o444, 0o200, 0o000, 0o4755]
@@ -247,6 +252,25 @@ class Operations:
 
     def draw_measure(self) -> Calls:
         return [["measure", file.path] for file in self.pick_file(1)]
+
+    def draw_read_time(self) -> Calls:
+        return [["read-time", entry.path] for entry in self.pick(self.entries)]
+
+    def draw_script(self) -> Calls:
+        return self.show_time_around(self.write(f"{LASTING}/script.py"))
+
+    def draw_touch(self) -> Calls:
+        return self.show_time_around(["touch", f"{LASTING}/lease"])
+
+    def show_time_around(self, call: list[Any]) -> Calls:
+        """Shows the time that an earlier request has given a file, and the new one."""
+        path = call[1]
+        if not os.path.exists(f"{self.model}/{path}"):
+            return [self.write(path)]
+        return [["read-time", path], call, ["read-time", path]]
+
+    def draw_list(self) -> Calls:
+        return [["fill", f"{RUN}/many", self.number], ["list", f"{RUN}/many"]]
 
     def draw_attribute(self) -> Calls:
         return [["set-attribute", LASTING, f"user.tea{self.number % 16}", str(self.number)]]

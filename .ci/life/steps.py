@@ -23,7 +23,7 @@ from migrations import migrate_twice
 from moves import move_to_files, move_to_image
 from operations import EDITIONS, REFUSABLE
 
-FAULTS = ["kill-process", "fail-save", "fill-disk", "flip-bit", "sparse-file"]
+FAULTS = ["kill-process", "crash-server", "fail-save", "fill-disk", "flip-bit", "sparse-file"]
 # `files.py` replaces the shop, so it cannot take these.
 SHOP_STEPS = ["migrate", "to-image", "to-files", "erase"]
 # Seeds draw from this list, so any change to it gives them other steps.
@@ -113,6 +113,7 @@ class Steps:
             "to-image": not has("image"),
             "to-files": has("image"),
             "erase": can_erase and has("checkpoints"),
+            "crash-server": cluster.drawn_edition >= 4,
             "sparse-file": cluster.drawn_edition >= 3,
         }
         if name in FAULTS and not self.allows_faults():
@@ -288,6 +289,9 @@ class Steps:
 
     def do_kill_process(self, group: list[Member]) -> None:
         self.faults.kill_process(group)
+
+    def do_crash_server(self, group: list[Member]) -> None:
+        self.faults.crash_server()
 
     def do_fail_save(self, group: list[Member]) -> None:
         self.faults.fail_save(group)

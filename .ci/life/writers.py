@@ -130,6 +130,8 @@ class FilesWriter(Writer):
                 self.operation = self.operations.draw(planned)
         self.bodies[key] = json.dumps(self.operation.calls)
         super().write(key)
+        if self.operation and self.operation.calls == folder.ABORT_CALLS:
+            self.operation = None
 
     def body_of(self, key: str) -> str:
         return self.bodies[key]
@@ -137,6 +139,8 @@ class FilesWriter(Writer):
     def record(self, key: str, answer: Json) -> None:
         assert self.operation
         folder.apply(MODEL, self.operation.calls)
+        if self.operation.name == "list" and answer["results"][-1] is not True:
+            self.fault = "a long listing is not sorted"
         with open("operations.log", "a") as log:
             print(time.strftime("%T"), answer["count"], self.bodies[key], file=log)
         self.operation = None
