@@ -47,6 +47,20 @@ pub(super) enum Cause {
     Unknown,
 }
 
+// The advice for a difference that the checks of timing found.
+const AFTER_PAUSE: &str = "\
+    likely cause: a timer or a monotonic clock. Instance 1 waited between requests, which a \
+    replay does not, so a restart would fail. Fix: switch off background jobs, and check expiry \
+    by the wall clock";
+const AFTER_SLOW_START: &str = "\
+    likely cause: a timer or a race during the start. Instance 1 started slowly, so a restart on \
+    a busy machine would fail. Fix: finish starting before listening, or use --ready-output, and \
+    keep nothing that depends on how long the start took";
+const AFTER_BOTH: &str = "\
+    likely cause: a timer, a monotonic clock or racing threads. It showed after a pause and \
+    after a slow start, so a restart would fail. Fix: switch off background jobs, and measure \
+    time by the wall clock";
+
 impl Cause {
     /// Returns the likely cause and its fix as one line, without a final full stop.
     pub(super) fn advice(self) -> &'static str {
@@ -100,21 +114,9 @@ impl Cause {
                 "cause: an earlier request to a read route wrote, or drew from a random \
                  generator; instance 1 did not get it. Fix: remove that route from --read-route"
             }
-            Self::Pause => {
-                "likely cause: a timer or a monotonic clock. Instance 1 waited between requests, \
-                 which a replay does not, so a restart would fail. Fix: switch off background \
-                 jobs, and check expiry by the wall clock"
-            }
-            Self::SlowStart => {
-                "likely cause: a timer or a race during the start. Instance 1 started slowly, so \
-                 a restart on a busy machine would fail. Fix: finish starting before listening, \
-                 or use --ready-output, and keep nothing that depends on how long the start took"
-            }
-            Self::Timing => {
-                "likely cause: a timer, a monotonic clock or racing threads. It showed after a \
-                 pause and after a slow start, so a restart would fail. Fix: switch off \
-                 background jobs, and measure time by the wall clock"
-            }
+            Self::Pause => AFTER_PAUSE,
+            Self::SlowStart => AFTER_SLOW_START,
+            Self::Timing => AFTER_BOTH,
             Self::Background => {
                 "likely cause: work after an earlier response, because a repeated read agreed. \
                  Fix: finish each write before its response"

@@ -193,14 +193,10 @@ impl Search<'_> {
         let warnings = warnings.map(|text| format!("warning: {text} (header-not-ascii)"));
         notes.extend(std::collections::BTreeSet::from_iter(warnings));
         let untested = untested(&calls, &expected);
-        if let Service::Managed(spec) = &mut settings.service {
-            match checkpoints {
-                Some(Err(_)) => spec.checkpoint_entries = None,
-                Some(Ok(())) if untested.is_none() => {
-                    _ = spec.checkpoint_entries.get_or_insert(CHECKPOINT_ENTRIES)
-                }
-                _ => {}
-            }
+        match checkpoints {
+            Some(Err(_)) => propose_checkpoints(&mut settings, false),
+            Some(Ok(())) if untested.is_none() => propose_checkpoints(&mut settings, true),
+            _ => {}
         }
         Ok(Attempt {
             settings,
@@ -212,6 +208,14 @@ impl Search<'_> {
             has_changed,
             has_paused,
         })
+    }
+}
+
+/// Switches checkpoints on or off. An interval that the user chose stays, if they are safe.
+fn propose_checkpoints(settings: &mut Settings, are_safe: bool) {
+    if let Service::Managed(spec) = &mut settings.service {
+        let interval = spec.checkpoint_entries.unwrap_or(CHECKPOINT_ENTRIES);
+        spec.checkpoint_entries = are_safe.then_some(interval);
     }
 }
 
