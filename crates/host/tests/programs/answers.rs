@@ -75,7 +75,9 @@ pub(crate) fn the_library_is_absent_before_edition_3_and_with_fixed_addresses() 
     assert_eq!(preloads(Preamble { edition: 3, ..rules.clone() }), own);
     assert_eq!(preloads(Preamble { edition: 2, ..rules }), "");
     let Some(fixed) = rules_with(&[Mechanism::Trace, Mechanism::FixedAddresses]) else { return };
-    assert_eq!(preloads(fixed), openssl);
+    // Without namespaces, the program sees the real path.
+    let preloaded = preloads(fixed);
+    assert!(preloaded.ends_with("/agreed/openssl.so") && !preloaded.contains(':'), "{preloaded}");
 }
 
 pub(crate) fn the_library_hides_no_wrapper_that_is_loaded_after_it() {

@@ -5,7 +5,8 @@ use crate::{
     image::TestImage,
     stops::{checkpoint, has_saved},
 };
-use quorate_host::program::Program;
+use quorate_host::{ReplayProgram, program::Program};
+use quorate_types::{Digest, Index, UnixMillis};
 use rustix::io::{FdFlags, fcntl_setfd};
 use std::{fs, os::unix::fs::MetadataExt as _};
 
@@ -95,4 +96,23 @@ pub(crate) fn a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it(
         program.wait().await.to_string()
     });
     assert!(ended.contains("the machine ended the process \"victim\""), "{ended}");
+}
+
+/// These are the two recipes of `docs/reference/images.md`.
+pub(crate) fn a_link_leads_data_into_a_volume_and_a_file_guards_a_single_run() {
+    let script = "ln -sf /data/db /etc/db; echo start >>/etc/db
+        [ -e /data/done ] || { echo once >>/etc/db; : >/data/done; }; exec server 80";
+    let Some(image) = TestImage::new(script, &["server"]) else { return };
+    image.shell("echo shipped >root/etc/db");
+    let mut program = ReplayProgram::new(image.plan()).unwrap();
+    block_on(async {
+        for index in [9, 19] {
+            program.restart().await.unwrap();
+            program.process().unwrap().begin_request(UnixMillis(index), Digest::ZERO).await;
+            let kept = program.checkpoint(Index(index), UnixMillis(index), None).await;
+            assert_eq!(kept.map_err(|problem| problem.reason), Ok(()));
+        }
+    });
+    let kept = image.site.path("data/versions/kept-19/work/data/db");
+    assert_eq!(fs::read_to_string(kept).unwrap(), "start\nonce\nstart\n");
 }

@@ -11,7 +11,7 @@ use std::{fs, path::Path, process::Command};
 
 /// Copies the tools with their libraries into the folder `root`.
 const FILL: &str = r#"mkdir -p root/bin root/etc root/data; install start root
-    tools=$(for name in sh cat chmod env sleep; do which $name; done; find shop -type f -perm -100)
+    tools=$(which sh cat chmod env ln sleep; find shop -type f -perm -100)
     cp $tools root/bin; cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root"#;
 
 pub(crate) struct TestImage {

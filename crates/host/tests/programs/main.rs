@@ -44,6 +44,65 @@ macro_rules! tests {
     };
 }
 
+const TESTS: &[(&str, fn())] = &tests! {
+    traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
+    traced::further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
+    traced::outside_calls_are_noticed_in_every_edition_and_refused_offline
+    reachable::no_other_machine_reaches_a_traced_program_and_its_addresses_stay
+    reachable::the_operator_is_warned_of_each_port_that_the_tracer_does_not_close
+    runtimes::javas_generators_and_sets_agree_and_repeat_nothing
+    runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
+    runtimes::pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on
+    clock_file::the_clock_file_gives_the_tracers_times_without_its_stops
+    clock_file::scribbling_over_the_clock_file_changes_only_the_programs_own_time
+    answers::the_library_gives_the_tracers_attributes_after_random_file_operations
+    answers::the_library_gives_the_tracers_ports_and_errors_without_its_stops
+    answers::the_library_gives_the_tracers_numbers_after_files_were_forgotten
+    answers::the_library_hides_no_wrapper_that_is_loaded_after_it
+    answers::the_library_is_absent_before_edition_3_and_with_fixed_addresses
+    traced::a_start_ends_after_the_work_that_its_own_connection_has_caused
+    traced::syncs_have_no_effect_from_edition_1_on
+    traced::every_instance_may_open_equally_many_files_from_edition_3_on
+    traced::holes_are_hidden_and_attributes_refused_from_edition_3_on
+    traced::every_instance_is_the_same_user_from_edition_2_on
+    tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
+    tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
+    the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
+    deaths::a_process_that_the_machine_kills_ends_the_program_before_it_notices
+    saves::a_failed_save_is_no_checkpoint_unless_an_older_program_always_fails
+    saves::zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save
+    saves::a_sequencer_keeps_no_files_of_a_failed_save_at_a_deployment
+    stops::a_server_gets_one_signal_whether_or_not_its_wrapper_forwards_it
+    stops::a_wrapper_that_ignores_the_stop_only_delays_it
+    stops::a_save_that_its_own_supervisor_kills_is_no_checkpoint_from_edition_4_on
+    stops::the_first_thread_gets_a_signal_that_a_continue_follows
+    stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
+    stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop
+    stops::a_stop_signal_that_can_do_nothing_is_replaced
+    containers::an_image_has_its_users_and_owners_and_only_one_capability
+    containers::an_image_decides_on_its_surroundings_from_edition_4_on
+    containers::root_cannot_write_to_the_machine_and_a_checkpoint_keeps_its_closed_file
+    containers::the_entrypoint_is_process_1_and_inherits_nothing_of_the_machine
+    containers::the_end_of_process_1_lets_the_others_save_and_still_counts
+    containers::a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it
+    containers::a_link_leads_data_into_a_volume_and_a_file_guards_a_single_run
+    runtimes::openssl_makes_equal_keys_that_never_repeat_from_edition_4_on
+    clock_file::an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends
+    traced::a_long_listing_is_sorted_as_a_whole_from_edition_4_on
+    traced::python_sources_get_agreed_times_from_edition_4_on
+    stops::an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it
+    a_daemon_gets_its_signal_after_the_program_has_exited
+    replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
+    the_layer_goes_on_until_a_missing_version_arrives
+    a_version_that_does_not_start_can_be_rolled_back
+    the_layer_goes_on_while_a_start_hangs
+    the_layer_goes_on_until_the_secret_arrives
+    a_sequencer_copies_a_missing_version_from_a_replica
+    a_sequencer_keeps_no_files_of_a_program_that_exited
+    a_sequencer_keeps_its_served_files_until_a_replay_has_matched
+    a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled
+};
+
 fn main() {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     if let [command, role] = &arguments[..]
@@ -52,67 +111,10 @@ fn main() {
         let Err(reason) = run_program(role);
         panic!("{reason}");
     }
-    let tests = tests! {
-        traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
-        traced::further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
-        traced::outside_calls_are_noticed_in_every_edition_and_refused_offline
-        reachable::no_other_machine_reaches_a_traced_program_and_its_addresses_stay
-        reachable::the_operator_is_warned_of_each_port_that_the_tracer_does_not_close
-        runtimes::javas_generators_and_sets_agree_and_repeat_nothing
-        runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
-        runtimes::pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on
-        clock_file::the_clock_file_gives_the_tracers_times_without_its_stops
-        clock_file::scribbling_over_the_clock_file_changes_only_the_programs_own_time
-        answers::the_library_gives_the_tracers_attributes_after_random_file_operations
-        answers::the_library_gives_the_tracers_ports_and_errors_without_its_stops
-        answers::the_library_gives_the_tracers_numbers_after_files_were_forgotten
-        answers::the_library_hides_no_wrapper_that_is_loaded_after_it
-        answers::the_library_is_absent_before_edition_3_and_with_fixed_addresses
-        traced::a_start_ends_after_the_work_that_its_own_connection_has_caused
-        traced::syncs_have_no_effect_from_edition_1_on
-        traced::every_instance_may_open_equally_many_files_from_edition_3_on
-        traced::holes_are_hidden_and_attributes_refused_from_edition_3_on
-        traced::every_instance_is_the_same_user_from_edition_2_on
-        tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
-        tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
-        the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
-        deaths::a_process_that_the_machine_kills_ends_the_program_before_it_notices
-        saves::a_failed_save_is_no_checkpoint_unless_an_older_program_always_fails
-        saves::zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save
-        saves::a_sequencer_keeps_no_files_of_a_failed_save_at_a_deployment
-        stops::a_server_gets_one_signal_whether_or_not_its_wrapper_forwards_it
-        stops::a_wrapper_that_ignores_the_stop_only_delays_it
-        stops::a_save_that_its_own_supervisor_kills_is_no_checkpoint_from_edition_4_on
-        stops::the_first_thread_gets_a_signal_that_a_continue_follows
-        stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
-        stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop
-        stops::a_stop_signal_that_can_do_nothing_is_replaced
-        containers::an_image_has_its_users_and_owners_and_only_one_capability
-        containers::an_image_decides_on_its_surroundings_from_edition_4_on
-        containers::root_cannot_write_to_the_machine_and_a_checkpoint_keeps_its_closed_file
-        containers::the_entrypoint_is_process_1_and_inherits_nothing_of_the_machine
-        containers::the_end_of_process_1_lets_the_others_save_and_still_counts
-        containers::a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it
-        runtimes::openssl_makes_equal_keys_that_never_repeat_from_edition_4_on
-        clock_file::an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends
-        traced::a_long_listing_is_sorted_as_a_whole_from_edition_4_on
-        traced::python_sources_get_agreed_times_from_edition_4_on
-        stops::an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it
-        a_daemon_gets_its_signal_after_the_program_has_exited
-        replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
-        the_layer_goes_on_until_a_missing_version_arrives
-        a_version_that_does_not_start_can_be_rolled_back
-        the_layer_goes_on_while_a_start_hangs
-        the_layer_goes_on_until_the_secret_arrives
-        a_sequencer_copies_a_missing_version_from_a_replica
-        a_sequencer_keeps_no_files_of_a_program_that_exited
-        a_sequencer_keeps_its_served_files_until_a_replay_has_matched
-        a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled
-    };
     let filters: Vec<_> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
     let matches = |name: &str| filters.is_empty() || filters.iter().any(|it| name.contains(*it));
     let runs_none = arguments.iter().any(|it| it == "--ignored" || it == "--list");
-    let selected: Vec<_> = tests.iter().filter(|it| matches(it.0) && !runs_none).collect();
+    let selected: Vec<_> = TESTS.iter().filter(|it| matches(it.0) && !runs_none).collect();
     for (name, test) in &selected {
         test();
         println!("test {name} ... ok");

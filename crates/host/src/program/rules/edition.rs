@@ -38,7 +38,7 @@ pub(crate) struct Behaviour {
     pub(crate) sorts_whole_folders: bool,
     /// Whether it cannot hide its descriptors, which only a tracer of root would still see.
     pub(crate) stays_inspectable: bool,
-    /// Whether files get their time in locked folders too, and after more changes than inotify holds.
+    /// Whether files get their time in locked folders too, and after inotify has overflowed.
     pub(crate) dates_all_files: bool,
 }
 
