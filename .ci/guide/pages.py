@@ -21,6 +21,8 @@ class Command:
 
     def missing_line(self, output: str) -> str | None:
         """Returns the first shown line that the output lacks. Their order counts."""
+        # On a busy machine, the doctor rightly proposes longer timeouts.
+        output = re.sub(r" --(start-time|call-timeout) \d+", "", output)
         lines = iter(output.splitlines())
         for shown in self.shown:
             if shown != ".." and not any(re.fullmatch(pattern(shown), line) for line in lines):
