@@ -356,6 +356,30 @@ fn an_image_of_the_seventh_release_replays_with_its_volume_and_its_variables() {
     assert!(report["re_executed"] == true && report["re_executed_from"].is_null(), "{report}");
 }
 
+#[test]
+fn an_image_of_the_seventh_release_moves_to_edition_4_with_its_data() {
+    if !machine::require(&Mechanism::DEFAULT) {
+        return;
+    }
+    let cluster = unpack("image-0.7.0");
+    let user = &cluster.user;
+    let mut dev = Dev::start(user, &["--dir", "cluster"]);
+    let url = gateway(&dev.event("ready"), 0);
+    let user_and_process = || {
+        let head = user.line(&format!("curl -i --policy {POLICY} {url}/kv/initial"));
+        let head = head.exits(0).stdout;
+        let (_before, stamp) = head.split_once("only-for-tests ").expect(&head);
+        stamp.split(' ').skip(3).take(2).collect::<Vec<_>>().join(" ")
+    };
+    assert!(user_and_process().starts_with("1000 "));
+
+    build_image(user);
+    user.line(&format!("deploy --edition 4 --image image.tar {url}")).exits(0);
+    assert_eq!(user_and_process(), "0 1");
+    assert_eq!(dev.stop(), Some(0));
+    check_cluster(&cluster, &[]);
+}
+
 /// Builds `image.tar` from `image.c`, which stores its values under the same names as the program
 /// of `traced-0.6.0`, but in its volume.
 const BUILD_IMAGE: &str = r#"
@@ -368,6 +392,12 @@ const BUILD_IMAGE: &str = r#"
     echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' >saved/manifest.json
     tar -C saved -cf image.tar ."#;
 
+fn build_image(user: &User) {
+    let mut build = Command::new("sh");
+    build.args(["-ec", BUILD_IMAGE, STORED]).current_dir(user.home.path());
+    assert!(build.status().unwrap().success());
+}
+
 #[test]
 fn a_program_of_the_sixth_release_moves_to_an_image_only_with_its_data() {
     if !machine::require(&Mechanism::DEFAULT) {
@@ -375,9 +405,7 @@ fn a_program_of_the_sixth_release_moves_to_an_image_only_with_its_data() {
     }
     let cluster = unpack("traced-0.6.0");
     let user = &cluster.user;
-    let mut build = Command::new("sh");
-    build.args(["-ec", BUILD_IMAGE, STORED]).current_dir(user.home.path());
-    assert!(build.status().unwrap().success());
+    build_image(user);
     let mut dev = Dev::start(user, &["--dir", "cluster"]);
     let url = gateway(&dev.event("ready"), 0);
 

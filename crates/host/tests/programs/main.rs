@@ -6,6 +6,7 @@ mod containers;
 mod deaths;
 mod image;
 mod reachable;
+mod recorded;
 mod replica;
 mod runtimes;
 mod saves;
@@ -86,6 +87,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     containers::the_end_of_process_1_lets_the_others_save_and_still_counts
     containers::a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it
     containers::a_link_leads_data_into_a_volume_and_a_file_guards_a_single_run
+    recorded::an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint
     runtimes::openssl_makes_equal_keys_that_never_repeat_from_edition_4_on
     clock_file::an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends
     traced::a_long_listing_is_sorted_as_a_whole_from_edition_4_on

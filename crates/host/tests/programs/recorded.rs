@@ -1,0 +1,53 @@
+//! Logs replay through an edition's values, so a recorded run must repeat on every machine.
+
+use crate::{block_on, image::TestImage};
+use quorate_host::{ReplayProgram, agreed::save_program_secret, program::Program};
+use quorate_replica::checkpoints::ProgramSecret;
+use quorate_types::{Digest, Index, UnixMillis};
+use serde_json::json;
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+};
+
+/// Gives the image's files fixed modes and times.
+const FILES: &str = "mkdir root/data/inner; cd root
+    touch -d @1700000000 etc/key data/shipped data/inner/shipped
+    chmod 640 etc/key data/shipped data/inner/shipped";
+
+async fn call(program: &mut Program, address: &str, time: UnixMillis) -> String {
+    program.begin_request(time, Digest([time.0 as u8; 32])).await;
+    let mut connection = TcpStream::connect(address).unwrap();
+    connection.write_all(b"?").unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).unwrap();
+    response
+}
+
+pub(crate) fn an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint() {
+    let Some(mut image) = TestImage::new("", &["edition_4"]) else { return };
+    image.shell(FILES);
+    image.rules.edition = 4;
+    image.owners = &[("data/shipped", "70:71"), ("etc/key", "0:72")];
+    image.config["Entrypoint"] = json!(["/bin/edition_4"]);
+    image.config["Volumes"] = json!({ "/data": {}, "/data/inner": {} });
+    fs::remove_file(image.site.path("keys/common.key")).unwrap();
+    let secret = ProgramSecret { secret: [7; 32], hash_seed: 7 };
+    save_program_secret(&image.site.keys(), &secret).unwrap();
+
+    let mut program = ReplayProgram::new(image.plan()).unwrap();
+    let mut notes = String::new();
+    block_on(async {
+        for index in [9, 19] {
+            let address = program.restart().await.unwrap().to_string().replace("http://", "");
+            let time = UnixMillis(1_800_000_000_000 + index);
+            notes = call(program.process().unwrap(), &address, time).await;
+            let kept = program.checkpoint(Index(index), time, None).await;
+            assert_eq!(kept.map_err(|problem| problem.reason), Ok(()));
+        }
+    });
+    let filled = image.site.path("data/versions/kept-19/work/.quorate-volumes");
+    notes += &fs::read_to_string(filled).unwrap();
+    assert!(notes == include_str!("edition_4.txt"), "this run differs:\n{notes}");
+}
