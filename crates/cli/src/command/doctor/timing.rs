@@ -109,7 +109,9 @@ impl<'a> TimingCheck<'a> {
     async fn send_with_pauses(&self, mut instance: Instance) -> Vec<CallResult> {
         // A program may listen before it is ready, which only a replay would notice.
         sleep(self.pause / 10).await;
-        let (mut results, mut left, mut sent) = (Vec::new(), 3 * self.pause / 2, Instant::now());
+        let mut results = Vec::new();
+        let mut left = 3 * self.pause / 2;
+        let mut sent = Instant::now();
         for (at, call) in self.plain[..self.before].iter().enumerate() {
             let recorded =
                 call.time.distance(self.plain[at.saturating_sub(1)].time).min(self.pause).min(left);

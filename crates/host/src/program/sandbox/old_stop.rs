@@ -150,8 +150,9 @@ impl ExitCheck {
 fn terminate_parents(descendants: &[i32]) {
     let own_group = group_of(getpid().as_raw_pid());
     let parents = BTreeSet::from_iter(descendants.iter().filter_map(|id| parent_of(*id)));
+    let is_parent_in_group = |id: &i32| parents.contains(id) && group_of(*id) == own_group;
     let mut ending = descendants.to_vec();
-    ending.retain(|id| parents.contains(id) && group_of(*id) == own_group && dies_of_sigterm(*id));
+    ending.retain(|id| is_parent_in_group(id) && dies_of_sigterm(*id));
     for process in ending.iter().copied().filter_map(Pid::from_raw) {
         // The process may have exited.
         let _ = kill_process(process, Signal::TERM);

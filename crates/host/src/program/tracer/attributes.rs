@@ -225,8 +225,13 @@ impl Attributes {
         } else {
             (words[modified + 1] as u32).is_multiple_of(1_000_000)
         };
-        let now = now.filter(|_| !is_dated && !self.behaviour.keeps_real_time(&stat.path));
-        let time = now.map_or(time_at(modified), timespec);
+        let mut time = time_at(modified);
+        if let Some(now) = now
+            && !is_dated
+            && !self.behaviour.keeps_real_time(&stat.path)
+        {
+            time = timespec(now);
+        }
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
         let name = self.name_in_folders(&stat.path);
         let is_shared = name.is_none() && self.owners.is_shared(&stat.path);
@@ -239,7 +244,9 @@ impl Attributes {
                 identity.map_or_else(|| self.owners.of(&stat.path), |identity| identity.owner);
             stat.answer.set_owner(&mut words, if is_shared { owner } else { viewer.sees(owner) });
         }
-        if let Some(identity) = identity.filter(|_| stat.answer.is_statx) {
+        if let Some(identity) = identity
+            && stat.answer.is_statx
+        {
             words[10..12].copy_from_slice(&identity.birth);
         }
         words[inode] = match identity {

@@ -39,7 +39,8 @@ impl Target {
     }
 
     fn read(call: &SystemCall) -> Option<Self> {
-        let (sender, first) = (call.thread, call.arguments[0] as i32);
+        let sender = call.thread;
+        let first = call.arguments[0] as i32;
         let groups = sender.numbers_in("status", "NSpgid:");
         let level = groups.len().checked_sub(1)?;
         Some(match (call.number, first) {

@@ -203,14 +203,18 @@ fn encode(entries: &[Entry], first: usize, number: u64, room: usize) -> (Vec<u8>
 /// Sorts the entries that one `getdents64` returned.
 pub(super) fn sort_piece(thread: Thread, address: u64, length: usize) -> Option<()> {
     let listing = thread.read(address, length)?;
-    let (mut rest, mut entries) = (&listing[..], Vec::new());
+    let mut rest = &listing[..];
+    let mut entries = Vec::new();
     while !rest.is_empty() {
         let length = u16::from_ne_bytes(*rest.get(16..)?.first_chunk()?);
         let entry = rest.split_off(..usize::from(length))?;
         entries.push((entry.get(NAME_OFFSET..)?, entry));
     }
-    let positions: Vec<_> = entries.iter().map(|it| &it.1[8..16]).collect();
+    let positions: Vec<_> = entries.iter().map(|(_name, entry)| &entry[8..16]).collect();
     entries.sort_unstable();
-    let parts = entries.iter().zip(positions).flat_map(|((_, it), at)| [&it[..8], at, &it[16..]]);
-    thread.write(address, &parts.collect::<Vec<_>>().concat())
+    let mut sorted = Vec::with_capacity(length);
+    for ((_name, entry), position) in entries.iter().zip(positions) {
+        sorted.extend([&entry[..8], position, &entry[16..]].concat());
+    }
+    thread.write(address, &sorted)
 }

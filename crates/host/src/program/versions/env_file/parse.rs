@@ -33,7 +33,8 @@ pub(super) struct Variables {
 /// Returns the variables. Of two with the same name, the later one counts.
 pub(super) fn variables(bytes: &[u8]) -> Result<Variables, String> {
     let text = decode(bytes)?;
-    let (mut variables, mut rest) = (Variables::default(), text.as_str());
+    let mut variables = Variables::default();
+    let mut rest = text.as_str();
     loop {
         rest = rest.trim_start_matches([' ', '\t', '\n']);
         if rest.is_empty() {
