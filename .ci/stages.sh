@@ -448,11 +448,11 @@ build_cometbft() {
 stage_peers() {
     local count=0
     ! has_postgres || count=$((count + 1))
-    if has_go; then
+    if [ "${ALL:-no}" = yes ] && has_go; then
         build_cometbft
         count=$((count + 1))
     fi
-    [ $count -gt 0 ] || skipped "neither PostgreSQL nor Go is available"
+    [ $count -gt 0 ] || skipped "no program could be installed"
     executed $count "programs installed"
 }
 
