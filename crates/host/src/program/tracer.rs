@@ -17,6 +17,7 @@
 //! | `processes`, `family` | follow its processes, and know who has forked whom |
 //! | `first` | lets an image's process 1 end like any other |
 //! | `keepers` | finds the processes that can hold data |
+//! | `parents` | hides the end of a parent during a stop |
 //! | `deaths`, `crashes` | notice that the machine has killed a process, or a server has crashed |
 //! | `stopping` | judges the exits during a stop |
 //! | `kills`, `signals` | read the calls that send signals, and give each to the right thread |
@@ -43,6 +44,7 @@ mod library;
 mod listings;
 mod network;
 mod opened;
+mod parents;
 mod privileges;
 mod processes;
 mod randomness;

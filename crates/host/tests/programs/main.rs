@@ -79,6 +79,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     stops::the_first_thread_gets_a_signal_that_a_continue_follows
     stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
     stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop
+    stops::in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped
     stops::a_stop_signal_that_can_do_nothing_is_replaced
     containers::an_image_has_its_users_and_owners_and_only_one_capability
     containers::an_image_decides_on_its_surroundings_from_edition_4_on

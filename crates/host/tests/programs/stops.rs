@@ -144,6 +144,14 @@ pub(crate) fn in_an_image_only_a_process_that_can_hold_data_fails_a_stop() {
     }
 }
 
+pub(crate) fn in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped() {
+    let script =
+        "sh -c 'watcher; exit' & until [ -e /tmp/up ]; do sleep 0.05; done; exec server 80";
+    let Some(image) = TestImage::new(script, &["server", "watcher"]) else { return };
+    assert_eq!(checkpoint(image.plan()), Ok(()));
+    assert!(has_saved(&image.site, "data/watched"));
+}
+
 pub(crate) fn a_stop_signal_that_can_do_nothing_is_replaced() {
     let Some(mut image) = TestImage::new("server 80 out; exit 1", &["server"]) else { return };
     image.config["StopSignal"] = "SIGWINCH".into();

@@ -16,6 +16,8 @@ pub(crate) struct Behaviour {
     pub(crate) ends_with_servers: bool,
     /// Whether only those processes are keepers that can hold data.
     pub(crate) finds_keepers: bool,
+    /// Whether `getppid` hides the end of a parent during a stop.
+    pub(crate) keeps_parents: bool,
     /// Whether the tracer gives it its image's users, and their files.
     pub(crate) has_users: bool,
     /// Whether its image alone decides on the time zone, the locale and the temporary folder.
@@ -63,6 +65,7 @@ impl Behaviour {
             ends_in_order: is_new,
             ends_with_servers: is_new,
             finds_keepers: is_container,
+            keeps_parents: is_container,
             has_users: is_container,
             has_own_surroundings: is_container,
             is_process_one: is_container,

@@ -77,6 +77,9 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     if behaviour.finds_keepers {
         rules.extend([libc::SYS_creat, libc::SYS_openat2].map(|call| (call, Vec::new())));
     }
+    if behaviour.keeps_parents {
+        rules.insert(libc::SYS_getppid, Vec::new());
+    }
     let wall_clock = libc::FUTEX_CLOCK_REALTIME.cast_unsigned().into();
     let has_deadline = vec![
         SeccompCondition::new(1, Dword, MaskedEq(wall_clock), wall_clock)?,

@@ -10,6 +10,7 @@ use super::{
     family::Family,
     first::{Effect, ProcessOne},
     keepers::Keepers,
+    parents::Parents,
     signals::Signals,
     stopping::Stopping,
 };
@@ -33,6 +34,7 @@ pub(super) struct Processes {
     /// `None` unless the first process is process 1.
     process_one: Option<ProcessOne>,
     signals: Signals,
+    parents: Parents,
     stopping: Option<Stopping>,
 }
 
@@ -48,6 +50,7 @@ impl Processes {
             crashes: Crashes::new(program.behaviour.ends_with_servers),
             process_one: program.behaviour.is_process_one.then(ProcessOne::default),
             signals: Signals::default(),
+            parents: Parents::default(),
             stopping: None,
         }
     }
@@ -109,6 +112,9 @@ impl Processes {
         if let Some(stopping) = &mut self.stopping {
             stopping.on_call(call, &mut self.family);
         }
+        if let Some(action) = self.parents.handle(call, &mut self.family) {
+            return Some(action);
+        }
         self.deaths.handle(call).or_else(|| self.keepers.handle(call, &mut self.family))
     }
 
@@ -151,6 +157,7 @@ impl Processes {
         self.check_loss(thread, status);
         self.deaths.forget(thread);
         self.signals.forget(thread);
+        self.parents.forget(thread);
         if let Some(member) = self.family.remove(thread)
             && let Some(stopping) = &mut self.stopping
         {
@@ -193,6 +200,9 @@ impl Processes {
     /// Notes that a stop begins. Returns the first process, unless it has ended.
     pub(super) fn begin_stop(&mut self) -> Option<i32> {
         self.crashes.on_stop();
+        if self.behaviour.keeps_parents {
+            self.parents = Parents::of(&self.family);
+        }
         self.stopping = Some(Stopping::new(self.stop_signal, self.behaviour.ends_in_order));
         self.family.first.filter(|first| self.family.members.contains_key(first))
     }
