@@ -66,6 +66,8 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
                 table.add(&[&name, label], &[&times[..], &ratios].concat());
             }
         }
+        // The run that follows the lone program is often slower, so the binaries take turns.
+        binaries.reverse();
     }
     let note = "Times are per write. The program waits at each stop, and for each request.";
     Ok(Report { notes: vec![note.to_owned()], ..Report::new([table]) })
