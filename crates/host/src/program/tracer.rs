@@ -144,6 +144,8 @@ enum AfterCall {
     Kill,
     /// Looks at a file that may have been opened for writing.
     Opened,
+    /// Hides that a file whose mode or times were set is read-only.
+    Touched,
     Stat(PendingStat),
     /// Changes only the owner in the answer.
     Owner(Answer, Viewer),
@@ -465,6 +467,7 @@ impl Tracer {
                 self.processes.deaths.finish(thread);
                 Some(())
             }
+            (AfterCall::Touched, _) => privileges::finish_touch(thread, result),
             (_, None) => None,
             (AfterCall::Opened, _) => {
                 let Processes { keepers, family, .. } = &mut self.processes;

@@ -51,13 +51,17 @@ pub(crate) fn root_cannot_write_to_the_machine_and_a_checkpoint_keeps_its_closed
 
 pub(crate) fn the_entrypoint_is_process_1_and_inherits_nothing_of_the_machine() {
     let script = r#"sh -c 'echo "<$PPID $$>" >/proc/1/fd/1'; cd /proc/1/fd; echo "<" * ">"
-        chmod 666 /proc/1/fd/0 || echo "<read-only>""#;
+        cat /proc/1/fdinfo/0 >/tmp/input
+        while read key id; do [ $key != mnt_id: ] || mount=$id; done </tmp/input
+        while read id _ _ _ path options _; do
+            [ $id != $mount ] || echo "<$path ${options%%,*}>"
+        done </proc/self/mountinfo"#;
     let Some(image) = TestImage::new(script, &[]) else { return };
     let leaked = fs::File::open(image.site.keys()).unwrap();
     fcntl_setfd(&leaked, FdFlags::empty()).unwrap();
     let output = image.run();
     // The shell has its script as 10, and the listing as 3.
-    for expected in ["<1 2>", "< 0 1 10 1000 1001 2 3 999 >", "<read-only>"] {
+    for expected in ["<1 2>", "< 0 1 10 1000 1001 2 3 999 >", "</dev/null ro>"] {
         assert!(output.contains(expected), "{output}");
     }
 }

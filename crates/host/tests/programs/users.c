@@ -43,6 +43,10 @@ static void check_root(void) {
     CHECK(has_owner("/data/of-root/a", 0, 0) && has_owner("/data/of-root/a/new", 70, 71));
     CHECK(!setxattr("/bin/sh", "security.capability", "", 0, 0));
     CHECK(setxattr("/data", "user.a", "", 0, 0) && errno == EOPNOTSUPP);
+    struct stat device;
+    CHECK(!utimensat(AT_FDCWD, "/dev/null", NULL, 0) && !futimens(0, NULL) && !chmod("/dev/null", 0676));
+    CHECK(!stat("/dev/null", &device) && (device.st_mode & 0777) == 0666);
+    CHECK(chmod("/missing", 0644) && errno == ENOENT);
     struct rlimit limit = {1 << 20, 1 << 20};
     CHECK(!setrlimit(RLIMIT_NOFILE, &limit) && limit.rlim_max == 1 << 20);
     CHECK(!getrlimit(RLIMIT_NOFILE, &limit) && limit.rlim_cur == 16384);

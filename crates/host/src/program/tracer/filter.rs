@@ -6,7 +6,7 @@ use super::{
     devices::{self, RANDOM, UUID},
     kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
-    privileges::ATTRIBUTE_CALLS,
+    privileges::{ATTRIBUTE_CALLS, TOUCHING_CALLS},
     stopping::STOP_SIGNALS,
     users::{CHANGING_CALLS, READING_CALLS},
 };
@@ -186,7 +186,8 @@ fn add_edition_1(rules: &mut Rules) -> Result<(), BackendError> {
 
 fn add_users(rules: &mut Rules) -> Result<(), BackendError> {
     let further = [libc::SYS_socketpair, libc::SYS_setrlimit];
-    let calls = [&READING_CALLS[..], &CHANGING_CALLS, &ATTRIBUTE_CALLS, &further].concat();
+    let calls =
+        [&READING_CALLS[..], &CHANGING_CALLS, &ATTRIBUTE_CALLS, &TOUCHING_CALLS, &further].concat();
     rules.extend(calls.into_iter().map(|call| (call, Vec::new())));
     let sets_limit = SeccompRule::new(vec![SeccompCondition::new(2, Qword, Ne, 0)?])?;
     rules.insert(libc::SYS_prlimit64, vec![sets_limit]);

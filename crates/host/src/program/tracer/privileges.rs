@@ -8,6 +8,11 @@ use std::{fs, path::Path};
 pub(super) const ATTRIBUTE_CALLS: [libc::c_long; 3] =
     [libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr];
 
+/// The calls that set a file's mode or times. The devices are the machine's, so they are mounted
+/// read-only, but a container would have its own.
+pub(super) const TOUCHING_CALLS: [libc::c_long; 4] =
+    [libc::SYS_utimensat, libc::SYS_chmod, libc::SYS_fchmod, libc::SYS_fchmodat];
+
 /// The width of the names in `/proc/PID/limits`.
 const NAME_COLUMNS: usize = 26;
 
@@ -19,12 +24,21 @@ pub(super) fn handle(call: &SystemCall) -> Option<Action> {
             let is_capability = name.as_deref() == Some(Path::new("security.capability"));
             Some(if is_capability { Action::Return(0) } else { Action::fail(Errno::OPNOTSUPP) })
         }
+        (number, _) if TOUCHING_CALLS.contains(&number) => Some(Action::Finish(AfterCall::Touched)),
         (libc::SYS_setrlimit, [resource, new, ..]) => cap_limit(call.thread, resource, new, 0),
         (libc::SYS_prlimit64, [_, resource, new, old, ..]) => {
             cap_limit(call.thread, resource, new, old)
         }
         _ => None,
     }
+}
+
+/// Lets one of the touching calls succeed, if only a read-only mount has refused it.
+pub(super) fn finish_touch(thread: Thread, result: i64) -> Option<()> {
+    if result != -i64::from(libc::EROFS) {
+        return None;
+    }
+    thread.set_result(0)
 }
 
 /// Lowers the limit at `new` to the real one while the call lasts. It returns the former at `old`.
