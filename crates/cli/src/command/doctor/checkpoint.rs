@@ -2,7 +2,7 @@
 
 use super::{
     cause::Cause,
-    compare::{CallResult, Location, compare},
+    compare::{CallResult, Difference, Location, compare},
     instances::Launcher,
     settings::Settings,
 };
@@ -126,9 +126,12 @@ fn judge(
         // All instances reset a counter in a header at the same checkpoint.
         let mut changes = compare(plain, one, [0; 2]);
         changes.retain(|change| !matches!(change.location, Location::Header(_)));
-        if !compare(one, other, [0; 2]).is_empty()
-            || changes.iter().any(|change| change.cause != Cause::Random)
+        let disagreements = compare(one, other, [0; 2]);
+        let lasting = changes.iter().find(|change| change.cause != Cause::Random);
+        if let Some(Difference { location, values: [before, after], .. }) =
+            lasting.or(disagreements.first())
         {
+            notes.push(format!("a checkpoint changed {before} to {after}, at {location}"));
             return Some(Err(InstanceProblem { code: "answers-differ", reason }));
         }
         if let Some([before, after]) = changes.first().map(|change| &change.values) {
@@ -242,19 +245,18 @@ mod tests {
                 .with_body("text/plain", body.to_owned()))]
         };
         let (kept, redrawn) = ("tea 9f3c2a71b0de44c8", "tea 07be5d19ac3f82e6");
-        for (runs, expected) in [
-            ([("1", kept), ("1", kept)], Some(true)),
-            ([("1", kept), ("2", kept)], Some(false)),
-            ([("1", ""), ("1", "")], Some(false)),
-            ([("1", redrawn), ("1", redrawn)], None),
+        for (runs, expected, note) in [
+            ([("1", kept), ("1", kept)], Some(true), ""),
+            ([("1", kept), ("2", kept)], Some(false), "at id"),
+            ([("1", ""), ("1", "")], Some(false), "a checkpoint changed"),
+            ([("1", redrawn), ("1", redrawn)], None, "may draw that value again"),
         ] {
-            let (runs, mut notes) =
-                (runs.map(|run| Run { answers: answers(run), ..Run::default() }), Vec::new());
+            let runs = runs.map(|run| Run { answers: answers(run), ..Run::default() });
+            let mut notes = Vec::new();
             let verdict = judge(&calls, &answers(("7", kept)), &runs, &mut notes);
-            assert_eq!(
-                (verdict.map(|verdict| verdict.is_ok()), notes.is_empty()),
-                (expected, expected.is_some())
-            );
+            assert_eq!(verdict.map(|verdict| verdict.is_ok()), expected);
+            assert_eq!(notes.is_empty(), note.is_empty());
+            assert!(notes.concat().contains(note), "{notes:?}");
         }
     }
 

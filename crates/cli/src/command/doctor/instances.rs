@@ -107,6 +107,8 @@ pub(super) struct Instance {
     client: ServiceInstance,
     /// The port on which it listens.
     pub(super) port: u16,
+    /// The file with what it prints, if the doctor has started it.
+    pub(super) output: Option<PathBuf>,
     /// Dropping this value kills the program.
     shell: Option<ShellProgram>,
     managed: Option<ManagedProgram>,
@@ -190,10 +192,12 @@ impl Launcher {
             tokio::time::sleep_until(self.created + SECOND_INSTANCE_DELAY).await;
         }
         let mut managed = None;
+        let mut output = None;
         let (endpoint, shell) = match &settings.service {
             Service::Managed(spec) => {
                 let mut plan = self.plan(spec, number, settings);
                 plan.start_timeout += delay;
+                output = Some(plan.home.join("output.log"));
                 let program = managed.insert(ManagedProgram::new(plan));
                 let started = match delay.is_zero() {
                     true => program.restart().await,
@@ -214,6 +218,7 @@ impl Launcher {
                 let program = self.spawn(line, number)?;
                 let endpoint = Endpoint::parse(&format!("127.0.0.1:{}", program.port.number()))
                     .map_err(|error| Failure::failed(error.code(), &error))?;
+                output = Some(program.log.clone());
                 (endpoint, Some(program))
             }
         };
@@ -225,6 +230,7 @@ impl Launcher {
             address: endpoint.address().to_owned(),
             has_served: false,
             port,
+            output,
             shell,
             managed,
         };

@@ -58,8 +58,13 @@ pub(super) async fn record(
         File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
     writeln!(file, "{}", json!(header)).map_err(failed)?;
     let url = format!("http://{address}");
-    let text = format!("recording: use the program at {url}, and then press Ctrl-C");
-    console.result(&json!({ "event": "recording", "url": url }), text);
+    let mut text = format!("recording: use the program at {url}, and then press Ctrl-C");
+    // Many applications print their first password there.
+    let output = instance.output.as_ref().map(|path| path.display().to_string());
+    if let Some(output) = &output {
+        text += &format!("\nits output is in {output}");
+    }
+    console.result(&json!({ "event": "recording", "url": url, "output": output }), text);
     let (sender, receiver) = mpsc::channel(1);
     let result = tokio::select! {
         result = execute(receiver, &mut instance, &settings.rules, file) => result.map_err(failed),
