@@ -25,6 +25,7 @@
 //! | module | job |
 //! |---|---|
 //! | `worker` | runs the thread; [`Host`] is its handle |
+//! | [`rehearsal`] | tries a switch on a copy of the data, before the replica votes for it |
 //! | `reads` | runs a second instance for unordered reads |
 //! | `restore` | brings the instance in step with the log, and decides when to keep its files |
 //! | `layer2` | runs a sequencer's instance, and batches at a replica |
@@ -47,6 +48,7 @@ mod layer2;
 mod listener;
 pub mod program;
 mod reads;
+pub mod rehearsal;
 mod restore;
 pub mod route;
 mod status;

@@ -40,8 +40,8 @@ const CONFIG_LAYERS: [&str; 12] = [
 ];
 
 /// The modules of `host`, likewise.
-const HOST_LAYERS: &str = "worker reads restore layer2 switching status call program agreed \
-                           body_rules json route listener epochs text";
+const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching status call program \
+                           agreed body_rules json route listener epochs text";
 
 /// The modules of `host::program`, likewise.
 const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_file preload \

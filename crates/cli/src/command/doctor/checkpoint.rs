@@ -1,7 +1,6 @@
 //! Checks that a program answers the same after it was restarted from its files.
 
 use super::{
-    cause::Cause,
     compare::{CallResult, Difference, Location, compare},
     instances::Launcher,
     settings::Settings,
@@ -9,8 +8,9 @@ use super::{
 use quorate_host::{
     CallRules, InstanceProblem, ReplayProgram, ServiceInstance,
     program::{Mechanism, ProgramPlan},
+    rehearsal::{ShownData, is_denial, is_write},
 };
-use quorate_types::{Call, Digest, Request};
+use quorate_types::{Call, Digest, Exchange, Request};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
@@ -27,6 +27,11 @@ const LOG_BYTES_MAX: u64 = 4 << 20;
 const FIXED_FOR_FILES: &str = "the instances' files are equal only with `fixed-addresses`, which \
     makes exploits easier; without it, the log cannot be pruned";
 
+const MAY_CHANGE: &str = "use --checkpoint-entries only if each start may draw that value again";
+
+const ENDS_SESSIONS: &str = "its sessions seem to be in memory, so --checkpoint-entries would log \
+    users out; replicas rehearse each checkpoint with a new login, and hold it back if data is lost";
+
 /// Whether the answers survive checkpoints, or `None` if the requests cannot tell.
 pub(super) type Verdict = Option<Result<(), InstanceProblem>>;
 
@@ -39,10 +44,6 @@ struct Run {
     /// The folder of that checkpoint, and the one in which the instance went on.
     kept: PathBuf,
     home: PathBuf,
-}
-
-pub(super) fn is_write(request: &Request) -> bool {
-    !matches!(request.method.as_str(), "GET" | "HEAD" | "OPTIONS")
 }
 
 /// Keeps a recorded pause after a write, in which the program may have finished it.
@@ -72,7 +73,8 @@ pub(super) async fn check(
         Ok(runs) => runs,
         Err(problem) => return Some(Err(problem)),
     };
-    let verdict = judge(calls, plain, &runs, notes);
+    let unwritten = run_without_writes((launcher, settings), calls, plain, &runs[0]).await;
+    let verdict = judge(calls, (plain, &unwritten), &runs, notes);
     let Some(warning) = differing_files(&runs) else { return verdict };
     let mut fixed = settings.clone();
     if !matches!(verdict, Some(Err(_)))
@@ -80,7 +82,7 @@ pub(super) async fn check(
         && fixed.add_mechanisms(&[Mechanism::FixedAddresses].into())
         && let Some(Ok(again)) = run_both(launcher, &fixed, calls, "fixed").await
         && differing_paths(&again).is_empty()
-        && judge(calls, plain, &again, &mut Vec::new()) == verdict
+        && judge(calls, (plain, &unwritten), &again, &mut Vec::new()) == verdict
     {
         *settings = fixed;
         notes.push(FIXED_FOR_FILES.to_owned());
@@ -99,49 +101,123 @@ async fn run_both(
 ) -> Option<Result<[Run; 2], InstanceProblem>> {
     let mut runs = [Run::default(), Run::default()];
     for (number, run) in runs.iter_mut().enumerate() {
-        let mut plan = launcher.plan(settings.spec()?, number, settings);
-        // Each needs its own store, which lies beside its folder.
-        plan.home = plan.home.with_extension(name).join("program");
-        if let Err(problem) = run.send_all(plan, &settings.rules, calls).await {
+        let plan = plan_of(launcher, settings, number, name)?;
+        if let Err(problem) = run.send_all(plan, &settings.rules, calls, &restarts(calls)).await {
             return Some(Err(problem));
         }
     }
     Some(Ok(runs))
 }
 
-fn judge(
+fn plan_of(
+    launcher: &Launcher,
+    settings: &Settings,
+    number: usize,
+    name: &str,
+) -> Option<ProgramPlan> {
+    let mut plan = launcher.plan(settings.spec()?, number, settings);
+    // Each needs its own store, which lies beside its folder.
+    plan.home = plan.home.with_extension(name).join("program");
+    Some(plan)
+}
+
+/// Returns the positions of the calls that follow a checkpoint: one midway, and one after the last
+/// write.
+fn restarts(calls: &[Call]) -> BTreeSet<usize> {
+    let before_last = &calls[..calls.len().saturating_sub(1)];
+    let last_write = before_last.iter().rposition(|call| is_write(&call.request));
+    [calls.len().div_ceil(2)].into_iter().chain(last_write.map(|write| write + 1)).collect()
+}
+
+/// Sends only the reads to a new instance, if a checkpoint has changed an answer. An answer that
+/// this instance gives too shows no data.
+async fn run_without_writes(
+    (launcher, settings): (&Launcher, &Settings),
     calls: &[Call],
     plain: &[CallResult],
+    run: &Run,
+) -> BTreeMap<usize, CallResult> {
+    let is_read = |position: &usize| !is_write(&calls[*position].request);
+    let reads = Vec::from_iter((0..calls.len()).filter(is_read));
+    let has_changed = |position: &usize| {
+        let pair = plain.get(*position).zip(run.answers.get(*position));
+        pair.is_some_and(|(plain, answer)| !changes(plain, answer).is_empty())
+    };
+    let mut unwritten = Run::default();
+    if let Some(plan) = plan_of(launcher, settings, 0, "unwritten")
+        && reads.iter().any(has_changed)
+    {
+        let calls = Vec::from_iter(reads.iter().map(|position| calls[*position].clone()));
+        // Without these answers, the change only leaves a doubt.
+        let _ = unwritten.send_all(plan, &settings.rules, &calls, &BTreeSet::new()).await;
+    }
+    reads.into_iter().zip(unwritten.answers).collect()
+}
+
+/// All instances reset a counter in a header at the same checkpoint, so headers do not count.
+fn changes(plain: &CallResult, restarted: &CallResult) -> Vec<Difference> {
+    let mut changes = compare(plain, restarted, [0; 2]);
+    changes.retain(|change| !matches!(change.location, Location::Header(_)));
+    changes
+}
+
+/// Asks, as a rehearsal does, whether the answers after each checkpoint show the written words.
+fn find_shown_data(calls: &[Call], plain: &[CallResult], run: &Run) -> ShownData {
+    let exchange = |(call, answer): (&Call, &CallResult)| {
+        Some(Exchange { request: call.request.clone(), response: answer.clone().ok()? })
+    };
+    let plain = Vec::from_iter(calls.iter().zip(plain).map_while(exchange));
+    let restarted = Vec::from_iter(run.answers.iter().map_while(|answer| answer.clone().ok()));
+    let mut found = ShownData::Unknown;
+    for position in restarts(calls) {
+        match ShownData::after_restart(&plain, &restarted, position) {
+            ShownData::Unknown => {}
+            ShownData::Kept => found = ShownData::Kept,
+            lost => return lost,
+        }
+    }
+    found
+}
+
+fn judge(
+    calls: &[Call],
+    (plain, unwritten): (&[CallResult], &BTreeMap<usize, CallResult>),
     [one, other]: &[Run; 2],
     notes: &mut Vec<String>,
 ) -> Verdict {
+    let shown = find_shown_data(calls, plain, one);
     let mut doubt = None;
-    for ((call, plain), (one, other)) in
-        calls.iter().zip(plain).zip(one.answers.iter().zip(&other.answers))
-    {
+    let answers = plain.iter().zip(one.answers.iter().zip(&other.answers));
+    for (position, (call, (plain, (one, other)))) in calls.iter().zip(answers).enumerate() {
         let Request { method, path, .. } = &*call.request;
         let reason = format!(
             "after a restart from its files, the program answers {method} {path} differently"
         );
-        // All instances reset a counter in a header at the same checkpoint.
-        let mut changes = compare(plain, one, [0; 2]);
-        changes.retain(|change| !matches!(change.location, Location::Header(_)));
         let disagreements = compare(one, other, [0; 2]);
-        let lasting = changes.iter().find(|change| change.cause != Cause::Random);
+        let changed = changes(plain, one);
+        let is_denied = |answer: &CallResult| answer.as_ref().is_ok_and(is_denial);
+        if disagreements.is_empty() && is_denied(one) && !is_denied(plain) {
+            notes.push(format!("{reason}; {ENDS_SESSIONS}"));
+            return None;
+        }
+        // A value that each start draws is equal in no two of these runs.
+        let is_unwritten =
+            unwritten.get(&position).is_some_and(|none| changes(none, one).is_empty());
+        let is_lost = is_unwritten || shown == ShownData::Lost(position);
+        let loss = if is_lost { changed.first() } else { None };
         if let Some(Difference { location, values: [before, after], .. }) =
-            lasting.or(disagreements.first())
+            loss.or(disagreements.first())
         {
             notes.push(format!("a checkpoint changed {before} to {after}, at {location}"));
             return Some(Err(InstanceProblem { code: "answers-differ", reason }));
         }
-        if let Some([before, after]) = changes.first().map(|change| &change.values) {
-            let advice = "use --checkpoint-entries only if each start may draw that value again";
-            doubt.get_or_insert(format!("{reason}: {after} instead of {before}; {advice}"));
+        if let Some([before, after]) = changed.first().map(|change| &change.values) {
+            doubt.get_or_insert(format!("{reason}: {after} instead of {before}; {MAY_CHANGE}"));
         }
     }
-    let verdict = (doubt.is_none() && is_meaningful(calls)).then_some(Ok(()));
+    let is_safe = doubt.is_none() && is_meaningful(calls) || shown == ShownData::Kept;
     notes.extend(doubt);
-    verdict
+    is_safe.then_some(Ok(()))
 }
 
 fn differing_paths([one, other]: &[Run; 2]) -> BTreeSet<&PathBuf> {
@@ -190,17 +266,14 @@ impl Run {
         !later.contains(&0) && (has_grown || path.extension().is_some_and(|name| name == "log"))
     }
 
-    /// Sends the calls, with a checkpoint midway and one after the last write.
+    /// Sends the calls, with a checkpoint before each of the positions `restarts`.
     async fn send_all(
         &mut self,
         plan: ProgramPlan,
         rules: &CallRules,
         calls: &[Call],
+        restarts: &BTreeSet<usize>,
     ) -> Result<(), InstanceProblem> {
-        let last_write = calls
-            .iter()
-            .take(calls.len().saturating_sub(1))
-            .rposition(|call| is_write(&call.request));
         self.home.clone_from(&plan.home);
         let mut program = ReplayProgram::new(plan)?;
         let mut client = ServiceInstance::new(program.restart().await?, rules.clone());
@@ -213,7 +286,7 @@ impl Run {
             if self.answers[at].is_err() {
                 break;
             }
-            if at + 1 == calls.len().div_ceil(2) || Some(at) == last_write {
+            if restarts.contains(&(at + 1)) {
                 drop(client);
                 program.checkpoint(call.index.next(), call.time, None).await?;
                 self.files = program.pack_and_unpack()?;
@@ -234,27 +307,32 @@ mod tests {
     use quorate_types::{Response, UnixMillis};
 
     #[test]
-    fn a_reset_counter_is_harmless_lost_data_is_not_and_a_new_token_leaves_a_doubt() {
-        let request =
-            Request { method: "POST".into(), ..Request::clone(&replay::probes().requests[0]) };
-        let calls =
-            [1, 2].map(|number| replay::call(number, UnixMillis(0), request.clone().into()));
-        let answers = |(number, body): (&str, &str)| {
-            vec![Ok(Response::new(200)
-                .with_field("id", number)
-                .with_body("text/plain", body.to_owned()))]
+    fn a_changed_answer_is_a_loss_only_if_it_lacks_data() {
+        let read = Request::clone(&replay::probes().requests[0]);
+        let write = Request { method: "POST".into(), body: "oolong".into(), ..read.clone() };
+        let calls = [write, read].map(|request| replay::call(1, UnixMillis(0), request.into()));
+        // The first word is a header.
+        let answer = |text: &str| {
+            let (header, body) = text.split_once(' ').unwrap();
+            let status = if body == "denied" { 401 } else { 200 };
+            let response = Response::new(status).with_field("id", header);
+            Ok(response.with_body("text/plain", body.to_owned()))
         };
-        let (kept, redrawn) = ("tea 9f3c2a71b0de44c8", "tea 07be5d19ac3f82e6");
-        for (runs, expected, note) in [
-            ([("1", kept), ("1", kept)], Some(true), ""),
-            ([("1", kept), ("2", kept)], Some(false), "at id"),
-            ([("1", ""), ("1", "")], Some(false), "a checkpoint changed"),
-            ([("1", redrawn), ("1", redrawn)], None, "may draw that value again"),
+        let answers = |text| vec![answer("0 stored"), answer(text)];
+        let unwritten = [(1, answer("1 0 teas"))].into();
+        for (plain, runs, expected, note) in [
+            ("7 oolong", ["1 oolong"; 2], Some(true), ""),
+            ("7 oolong", ["1 oolong", "2 oolong"], Some(false), "at id"),
+            ("7 oolong", ["1 none"; 2], Some(false), "a checkpoint changed"),
+            ("7 oolong, up 9 s", ["1 oolong, up 0 s"; 2], Some(true), "may draw that value"),
+            ("7 oolong", ["1 denied"; 2], None, "log users out"),
+            ("7 1 tea", ["1 0 teas"; 2], Some(false), "a checkpoint changed"),
+            ("7 token 9f3c", ["1 token 07be"; 2], None, "may draw that value"),
         ] {
             let runs = runs.map(|run| Run { answers: answers(run), ..Run::default() });
             let mut notes = Vec::new();
-            let verdict = judge(&calls, &answers(("7", kept)), &runs, &mut notes);
-            assert_eq!(verdict.map(|verdict| verdict.is_ok()), expected);
+            let verdict = judge(&calls, (&answers(plain), &unwritten), &runs, &mut notes);
+            assert_eq!(verdict.map(|verdict| verdict.is_ok()), expected, "{notes:?}");
             assert_eq!(notes.is_empty(), note.is_empty());
             assert!(notes.concat().contains(note), "{notes:?}");
         }

@@ -6,7 +6,7 @@
 
 use super::{
     cause::Cause,
-    checkpoint::{is_write, pause_before},
+    checkpoint::pause_before,
     compare::{CallResult, compare},
     instances::{Instance, Launcher},
     replay::{self, Replay},
@@ -14,6 +14,7 @@ use super::{
     settings::Settings,
 };
 use crate::Failure;
+use quorate_host::rehearsal::is_write;
 use quorate_types::{Call, UnixMillis};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until};

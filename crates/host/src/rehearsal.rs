@@ -1,0 +1,33 @@
+//! Tries a switch on a sealed copy of the real data, before the replica votes for it.
+//!
+//! A rehearsal decides only its own replica's vote. No replay depends on it, so any release may
+//! improve it. Only evidence withholds a vote: lost data, a failed save, or a version that does not
+//! start. In doubt the verdict is *untested*.
+//!
+//! Each module uses only those after it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `verdict` | puts the result into words |
+//! | `comparison`, `runs` | compare answers, of probes and of the doctor's runs |
+//! | `probes` | chooses the requests that ask for data |
+//! | `marks` | finds the words that clients wrote |
+//! | `credentials`, `routes`, `values`, `words` | take requests and responses apart |
+
+mod comparison;
+mod credentials;
+mod marks;
+mod probes;
+mod routes;
+mod runs;
+#[cfg(test)]
+mod tests;
+mod values;
+mod verdict;
+mod words;
+
+pub use comparison::is_denial;
+pub use marks::is_write;
+pub use routes::DiscardedRoutes;
+pub use runs::ShownData;
+pub use verdict::{Fault, FaultKind, Pass, Verdict};

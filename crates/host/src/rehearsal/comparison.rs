@@ -1,0 +1,146 @@
+//! Compares what the probes showed before a switch with what they show after it.
+//!
+//! It asks whether data is still shown, and never whether bytes are equal: a mere restart changes
+//! many answers.
+
+use super::{
+    marks::{Marks, is_write},
+    probes::Probe,
+    routes::is_login_path,
+    words::Word,
+};
+use quorate_proof::sha256;
+use quorate_types::{Digest, Request, Response};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A new version may show less on a page. So a field must have lost this many marks, and all.
+const FIELD_MARKS_MIN: usize = 3;
+
+/// What a probe got, after one redirect.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Answer {
+    pub(super) status: u16,
+    pub(super) is_denied: bool,
+    body: Digest,
+    pub(super) marks: BTreeSet<Word>,
+}
+
+impl Answer {
+    /// `last` is the response at the target of `first`, if that is a redirect.
+    pub(super) fn of(marks: &Marks, request: &Request, [first, last]: [&Response; 2]) -> Self {
+        Self {
+            status: last.status,
+            is_denied: is_denial(first) || is_denial(last),
+            body: sha256(&last.body),
+            marks: marks.shown(request, &last.body),
+        }
+    }
+}
+
+/// Whether a response asks its client to log in.
+#[must_use]
+pub fn is_denial(response: &Response) -> bool {
+    match response.status {
+        401 | 403 => true,
+        300..=399 => response.field("location").is_some_and(is_login_path),
+        _ => false,
+    }
+}
+
+/// Whether the second pass lacks a mark of the first. A probe may have deleted it.
+pub(super) fn has_shrunk(first: &[Answer], second: &[Answer]) -> bool {
+    let marks = |pass: &[Answer]| {
+        BTreeSet::from_iter(pass.iter().flat_map(|answer| answer.marks.iter().copied()))
+    };
+    !marks(first).is_subset(&marks(second))
+}
+
+/// What a probe showed before the switch.
+#[derive(Debug)]
+pub(super) struct Expectation {
+    pub(super) probe: Probe,
+    /// That of the second pass, with only the marks that the first had too.
+    pub(super) answer: Answer,
+    /// Whether both passes were equal, and say something about data.
+    pub(super) is_stable: bool,
+}
+
+impl Expectation {
+    /// Returns `None` for a probe that shows nothing, or may write.
+    pub(super) fn of(probe: &Probe, first: &Answer, second: &Answer) -> Option<Self> {
+        // A missing resource may be a deleted one.
+        let is_about_data = matches!(second.status, ..400 | 404 | 410) && !second.is_denied;
+        let is_stable = first == second;
+        if !is_about_data || is_write(&probe.request) && !is_stable {
+            return None;
+        }
+        let answer = Answer { marks: &first.marks & &second.marks, ..second.clone() };
+        Some(Self { probe: probe.clone(), answer, is_stable })
+    }
+}
+
+/// What an instance shows after a start. Its positions are those of the expectations.
+#[derive(Debug, Default)]
+pub(super) struct Observation {
+    /// Those of the second pass, because a cold cache would look like a loss.
+    pub(super) answers: Vec<Answer>,
+    /// The marks in any of its answers.
+    pub(super) marks: BTreeSet<Word>,
+    /// The probes that may have needed a login, but that has failed.
+    pub(super) failed_logins: BTreeSet<usize>,
+    /// The probes that were denied, and have no login in the log.
+    pub(super) without_login: BTreeSet<usize>,
+    /// A probe that still got a 503 when the time for a start was over.
+    pub(super) unavailable: Option<usize>,
+}
+
+/// The probes by which a switch is judged.
+#[derive(Debug, Default)]
+pub(super) struct Expectations {
+    pub(super) all: Vec<Expectation>,
+    /// The positions of those that can tell nothing after the switch.
+    pub(super) dropped: BTreeSet<usize>,
+}
+
+impl Expectations {
+    /// Returns those that count, with their positions.
+    pub(super) fn counted(&self) -> impl Iterator<Item = (usize, &Expectation)> {
+        self.all.iter().enumerate().filter(|(position, _)| !self.dropped.contains(position))
+    }
+
+    pub(super) fn marks(&self) -> BTreeSet<Word> {
+        self.counted().flat_map(|(_position, expected)| &expected.answer.marks).copied().collect()
+    }
+
+    /// Returns the marks that are in no answer any more.
+    pub(super) fn missing(&self, after: &Observation) -> BTreeSet<Word> {
+        &self.marks() - &after.marks
+    }
+
+    /// Returns those of the missing marks whose whole field is missing.
+    pub(super) fn of_lost_fields(&self, marks: &Marks, missing: &BTreeSet<Word>) -> BTreeSet<Word> {
+        let mut fields = BTreeMap::<Word, BTreeSet<Word>>::new();
+        for word in self.marks() {
+            if let Some(mark) = marks.0.get(&word) {
+                fields.entry(mark.field).or_default().insert(word);
+            }
+        }
+        fields.retain(|_field, words| words.len() >= FIELD_MARKS_MIN && words.is_subset(missing));
+        fields.into_values().flatten().collect()
+    }
+
+    /// Returns the positions of the stable answers that have changed.
+    pub(super) fn changed(&self, after: &Observation) -> Vec<usize> {
+        let has_changed = |(position, expected): &(usize, &Expectation)| {
+            expected.is_stable && expected.answer != after.answers[*position]
+        };
+        self.counted().filter(has_changed).map(|(position, _expected)| position).collect()
+    }
+
+    /// Returns the positions of the probes that showed one of these marks.
+    pub(super) fn showing(&self, marks: &BTreeSet<Word>) -> Vec<usize> {
+        let showing =
+            self.counted().filter(|(_, expected)| !expected.answer.marks.is_disjoint(marks));
+        showing.map(|(position, _expected)| position).collect()
+    }
+}

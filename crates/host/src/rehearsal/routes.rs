@@ -1,0 +1,84 @@
+//! Groups paths into routes, and reads the routes whose data operators give up.
+
+/// A segment of this length is a name or an id, even without a digit.
+const ID_BYTES_MIN: usize = 20;
+
+/// Parts of the paths at which users log in.
+const LOGIN_PATHS: [&str; 5] = ["login", "signin", "session", "auth", "token"];
+
+/// Returns a path with `*` for each segment that looks like an id.
+pub(super) fn route_of(path: &str) -> String {
+    let segments = path.split('/').map(|segment| if is_id(segment) { "*" } else { segment });
+    Vec::from_iter(segments).join("/")
+}
+
+fn is_id(segment: &str) -> bool {
+    let is_digit = |character: char| character.is_ascii_digit();
+    let is_version = segment.strip_prefix('v').is_some_and(|rest| rest.chars().all(is_digit));
+    segment.len() >= ID_BYTES_MIN || segment.contains(is_digit) && !is_version
+}
+
+pub(super) fn is_login_path(path: &str) -> bool {
+    let letters = path.to_ascii_lowercase().replace(['-', '_'], "").replace("author", "");
+    LOGIN_PATHS.iter().any(|part| letters.contains(part))
+}
+
+/// Returns a path without its last segment.
+pub(super) fn parent_of(path: &str) -> &str {
+    path.trim_end_matches('/').rsplit_once('/').map_or("", |(parent, _last)| parent)
+}
+
+/// Returns the longest start of a path that has no id, for operators to discard.
+pub(super) fn prefix_of(path: &str) -> String {
+    let fixed = path.split('/').take_while(|segment| !is_id(segment));
+    let prefix = Vec::from_iter(fixed).join("/");
+    if prefix.is_empty() { path.to_owned() } else { prefix }
+}
+
+/// The routes whose data a switch may lose.
+#[derive(Clone, Debug, Default)]
+pub struct DiscardedRoutes(Vec<String>);
+
+impl DiscardedRoutes {
+    /// Takes those of an operator's paths that begin with a slash. The others name files.
+    #[must_use]
+    pub fn among(paths: &[String]) -> Self {
+        let routes = paths.iter().filter(|path| path.starts_with('/'));
+        Self(routes.map(|route| route.trim_end_matches(['*', '/']).to_owned()).collect())
+    }
+
+    /// Whether they cover every path, so that nothing is rehearsed.
+    #[must_use]
+    pub fn covers_all(&self) -> bool {
+        self.0.iter().any(String::is_empty)
+    }
+
+    pub(super) fn covers(&self, path: &str) -> bool {
+        let mut rests = self.0.iter().filter_map(|route| path.strip_prefix(route));
+        rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_belong_to_no_route() {
+        assert_eq!(route_of("/api/v2/orders/17/items"), "/api/v2/orders/*/items");
+        assert_eq!(prefix_of("/api/v2/orders/17/items"), "/api/v2/orders");
+        assert_eq!(["/17", "/", "/cart/"].map(prefix_of), ["/17", "/", "/cart/"]);
+        assert_eq!(["/a/b/", "/a", "/"].map(parent_of), ["/a", "", ""]);
+    }
+
+    #[test]
+    fn a_discarded_route_covers_whole_segments() {
+        for route in ["/cart", "/cart/", "/cart/*"] {
+            let routes = DiscardedRoutes::among(&[route.to_owned(), "carts".to_owned()]);
+            let covered = ["/cart", "/cart/7", "/carts", "/"].map(|path| routes.covers(path));
+            assert_eq!(covered, [true, true, false, false]);
+            assert!(!routes.covers_all());
+        }
+        assert!(DiscardedRoutes::among(&["/".to_owned()]).covers_all());
+    }
+}
