@@ -10,12 +10,14 @@
 //! |---|---|
 //! | `verdict` | puts the result into words |
 //! | `comparison`, `runs` | compare answers, of probes and of the doctor's runs |
+//! | `logins` | finds the requests that issued a probe's credentials |
 //! | `probes` | chooses the requests that ask for data |
 //! | `marks` | finds the words that clients wrote |
 //! | `credentials`, `routes`, `values`, `words` | take requests and responses apart |
 
 mod comparison;
 mod credentials;
+mod logins;
 mod marks;
 mod probes;
 mod routes;
