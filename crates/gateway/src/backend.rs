@@ -258,6 +258,26 @@ pub struct StagedVersion {
     /// What becomes of the running version's start, if that version had executed no request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<UnusedStart>,
+    /// What the rehearsal before the replica's vote has shown, if there was one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<Rehearsal>,
+}
+
+/// A rehearsal after which the replica has voted.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub struct Rehearsal {
+    /// How many requests still show written data after the switch.
+    pub requests: u64,
+    /// Why the data could not be checked, if it could not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub untested: Option<String>,
+    /// What was left out, or has changed without counting as a loss.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// What has failed, but is no reason to refuse this deployment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<crate::ProgramWarning>,
 }
 
 /// What becomes of the start of a version that has executed no request, and of its migrations.

@@ -8,6 +8,11 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `rehearser` | runs one rehearsal at a time, within limits of time, room and memory |
+//! | `scratch` | runs its sealed instances |
+//! | `script` | decides which instances start, and judges them |
+//! | `observer` | sends the probes, and logs in again |
+//! | `stage` | says what both need of a program |
 //! | `verdict` | puts the result into words |
 //! | `comparison`, `runs` | compare answers, of probes and of the doctor's runs |
 //! | `logins` | finds the requests that issued a probe's credentials |
@@ -19,9 +24,14 @@ mod comparison;
 mod credentials;
 mod logins;
 mod marks;
+mod observer;
 mod probes;
+mod rehearser;
 mod routes;
 mod runs;
+mod scratch;
+mod script;
+mod stage;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -30,6 +40,7 @@ mod words;
 
 pub use comparison::is_denial;
 pub use marks::is_write;
+pub use rehearser::{RehearsalParts, Rehearser};
 pub use routes::DiscardedRoutes;
 pub use runs::ShownData;
 pub use verdict::{Fault, FaultKind, Pass, Verdict};

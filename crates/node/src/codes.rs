@@ -390,7 +390,16 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          folder in which it has. Ship those files unchanged in the new version. --discard PATH \
          gives data up in both cases. What the program has written stays even then, so give a new \
          database another name. To avoid this, ship initial data in a folder `seed`, and let the \
-         start command copy it if its target is missing.";
+         start command copy it if its target is missing. If the message names a request, the \
+         replica has rehearsed the switch on a copy of the data, and that request no longer showed \
+         what clients wrote. The program may keep it in memory, or the new version may look \
+         elsewhere. --discard ROUTE gives up the data of a route, and --discard / skips the \
+         rehearsal.";
+    "deploy-not-starting":
+        "The replica has started the new version with a copy of the data, and it has ended, has \
+         not listened in time, or kept answering 503. The running version goes on. Correct the \
+         command, the image or the variables, and deploy again. If only the rehearsal fails, for \
+         example because it has no network, pass --discard /.";
     "program-stranded-files":
         "An earlier version has written files that no volume of the running image covers. The \
          image does not see them, so it may have started with an empty database. Checkpoints and \

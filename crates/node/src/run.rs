@@ -206,6 +206,10 @@ impl Running {
     async fn stop(self) {
         let is_development = self.node.borrow().config.file().development;
         drop(self.node);
+        if let Some(rehearser) = &self.lasting.rehearser {
+            // The next start removes what this leaves.
+            let _ = timeout(SHUTDOWN_TIMEOUT, rehearser.stop()).await;
+        }
         drain(self.serving, self.grace).await;
         let (counter, log) =
             (self.epoch.as_ref().and_then(|it| it.counter.clone()), self.lasting.log.clone());

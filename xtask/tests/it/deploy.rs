@@ -76,7 +76,7 @@ fn the_replica_unit_allows_what_a_program_and_its_sandbox_need() {
     for call in landlock.into_iter().chain(["seccomp", "@mount", "ptrace", "sethostname"]) {
         assert!(words("SystemCallFilter").iter().any(|word| word == call), "{call}");
     }
-    assert_eq!(words("RestrictNamespaces"), ["user", "mnt", "ipc", "pid", "uts"]);
+    assert_eq!(words("RestrictNamespaces"), ["user", "mnt", "ipc", "pid", "uts", "net"]);
     assert_eq!(words("SystemCallErrorNumber"), ["EPERM"]);
     assert!(words("MemoryDenyWriteExecute").is_empty(), "it breaks JIT compilers");
 }

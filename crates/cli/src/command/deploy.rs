@@ -2,6 +2,7 @@
 
 mod hints;
 mod proposal;
+mod rehearsal;
 mod rollout;
 mod rules;
 mod sequencer;
@@ -53,6 +54,7 @@ const SOURCES: [&str; 3] = ["image", "run", "again"];
     at once. With several organisations, each runs the command for its own replica, with the\n\
     same version. Once a quorum has done so, all instances switch at the same request. Files\n\
     that the program wrote to its folder are kept; state that it held only in memory is lost.\n\
+    So a replica first rehearses the switch, and refuses if data vanishes or the start fails.\n\
     To take an acceptance back before that, deploy the running version.\n\n\
     With layer 2, the sequencers' operators run the command too, each with its own --config.\n\
     That only stores the version: the replicas decide when it runs.")]
@@ -71,15 +73,16 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = "")]
     #[arg(conflicts_with_all = [
         "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
-        "root", "env_file", "volatile_field", "discard", "AgreementArguments", "ImageArguments",
+        "root", "env_file", "volatile_field", "AgreementArguments", "ImageArguments",
     ])]
     again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
     /// cluster without --image, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
-    /// A file or folder that the new version may drop or no longer see, although it holds data. It
-    /// may be repeated, and is not part of the version
+    /// A file or folder that the new version may drop or no longer see, although it holds data. Or
+    /// a route such as /cart, whose data it may lose; `/` skips the rehearsal. It may be repeated,
+    /// and is not part of the version
     #[arg(long, value_name = "PATH")]
     discard: Vec<String>,
     /// Vote even if this replica lacks a deployed version, or the running one has executed no
@@ -214,7 +217,7 @@ impl Deploy {
                 console.line(format_args!("image     sha256:{}", image.archive.id.hash()));
             }
         }
-        let (StagedVersion { version, is_running, withdraws, .. }, reached) =
+        let (StagedVersion { version, is_running, withdraws, rehearsal, .. }, reached) =
             Proposal { target, authorities: &authorities, lacks_version }
                 .run(request, console)
                 .await?;
@@ -237,7 +240,18 @@ impl Deploy {
             sequencer::wait_for_all(&sequencers, &authorities, &version, is_running, console)
                 .await?;
         }
-        print_progress(console, target.group.as_deref(), &version, &progress, withdraws);
+        let (mut json, text) = describe(&progress);
+        json["version"] = version.as_str().into();
+        if withdraws {
+            json["withdrawn"] = true.into();
+        }
+        if let Some(group) = &target.group {
+            json["group"] = group.as_str().into();
+        }
+        if let Some(rehearsal) = rehearsal {
+            json["rehearsal"] = json!(rehearsal);
+        }
+        console.result(&json, text);
         if console.is_json() {
             return Ok(());
         }
@@ -413,14 +427,9 @@ fn runs_version(status: &Status, version: &str) -> bool {
     instance.is_some_and(|it| it.state == "in-step" && it.version.as_deref() == Some(version))
 }
 
-fn print_progress(
-    console: &Console,
-    group: Option<&str>,
-    version: &str,
-    progress: &Progress,
-    withdrew: bool,
-) {
-    let (mut json, text) = match progress {
+/// Returns the result as JSON and as text.
+fn describe(progress: &Progress) -> (serde_json::Value, String) {
+    match progress {
         Progress::Running(decided) => (
             json!({ "running": true, "decided": decided }),
             format!("running   decided by entry {decided}"),
@@ -434,15 +443,7 @@ fn print_progress(
             json!({ "running": false, "accepted": status.accepted, "needed": status.needed }),
             format!("accepted  {}", acceptances_text(status)),
         ),
-    };
-    json["version"] = version.into();
-    if withdrew {
-        json["withdrawn"] = true.into();
     }
-    if let Some(group) = group {
-        json["group"] = group.into();
-    }
-    console.result(&json, text);
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod images;
 mod late_programs;
 mod migrations;
 mod missing;
+mod rehearsals;
 mod restarts;
 mod updates;
 
@@ -183,7 +184,9 @@ fn a_new_version_continues_from_the_state_of_the_old_one() {
 fn a_version_that_does_not_start_is_reported_and_the_old_one_can_be_redeployed() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     assert_eq!(fixture.count(0).exits(0).stdout, "1");
-    let broken = fixture.deploy("echo no such shop; exit 3").fails(1, "program-ended");
+    let broken = fixture
+        .deploy_with("echo no such shop; exit 3", &["--discard=/"])
+        .fails(1, "program-ended");
     assert!(broken.stderr.contains("no such shop"), "{broken:?}");
     assert!(fixture.count(1).stdout.contains("copies-silent"));
     // Neither the deployment nor the request has waited for this replica's program.

@@ -20,6 +20,8 @@ pub(crate) struct TracedProgram {
     pub(crate) spare_ports: Vec<u16>,
     pub(crate) own_ports: BTreeSet<u16>,
     pub(crate) gate_port: Option<u16>,
+    /// Whether it is the instance of a rehearsal.
+    pub(crate) is_sealed: bool,
     pub(crate) edits_go: bool,
     pub(crate) clock_file: Option<PathBuf>,
     /// Where to report the machine's files that it uses.

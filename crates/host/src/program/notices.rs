@@ -62,6 +62,8 @@ pub enum Notice {
     Abandoned(String),
     /// Half of a stop's time has passed before all processes got a signal.
     StopNotPassedOn,
+    /// A sealed program has tried a name server, or one of the machine's sockets.
+    SealedOut,
 }
 
 impl fmt::Display for Notice {
@@ -77,6 +79,7 @@ impl fmt::Display for Notice {
             Self::KilledAtStop(name) => write!(f, "{MARK}killed {}", serde_json::json!(name)),
             Self::Abandoned(name) => write!(f, "{MARK}abandoned {}", serde_json::json!(name)),
             Self::StopNotPassedOn => write!(f, "{MARK}stop unpassed"),
+            Self::SealedOut => write!(f, "{MARK}sealed out"),
         }
     }
 }
@@ -93,6 +96,7 @@ impl Notice {
             ("killed", name) => serde_json::from_str(name).ok().map(Self::KilledAtStop),
             ("abandoned", name) => serde_json::from_str(name).ok().map(Self::Abandoned),
             ("stop", "unpassed") => Some(Self::StopNotPassedOn),
+            ("sealed", "out") => Some(Self::SealedOut),
             _ => None,
         }
     }
@@ -127,7 +131,7 @@ impl Notice {
             }
             Self::Abandoned(ref name) => (STOPS_SLOWLY, format!("{} {ABANDONED}", process(name))),
             Self::StopNotPassedOn => (STOPS_SLOWLY, STOP_NOT_PASSED_ON.to_owned()),
-            Self::OwnPort(_) => return None,
+            Self::OwnPort(_) | Self::SealedOut => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })
     }

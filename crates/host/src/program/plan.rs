@@ -150,4 +150,6 @@ pub struct InheritedFiles {
     pub(crate) kept: PathBuf,
     /// The files that were shipped with the previous version, or `None` if no files were kept.
     pub(crate) shipped: Option<PathBuf>,
+    /// The outdated folder in the store that the start may use up.
+    pub(crate) spare: Option<PathBuf>,
 }

@@ -6,7 +6,7 @@ pub(super) mod output;
 mod reachable;
 
 use super::{
-    FilesError, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,
+    Author, FilesError, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,
     clock_file::ClockFile,
     files::{self, file_times::FileTimes},
     messages::{GuardMessage, TracedProgram},
@@ -32,11 +32,12 @@ use crate::{
 };
 use output::ProgramOutput;
 use quorate_client::Endpoint;
-use quorate_system::Child;
+use quorate_system::{Child, Restart};
 use quorate_types::{Digest, UnixMillis};
 use std::{
     io,
     path::{PathBuf, absolute},
+    process::Stdio,
     time::Duration,
 };
 use tokio::{
@@ -136,6 +137,7 @@ impl ProgramPlan {
         behaviour.ends_with_servers &= !self.saving.survives_crashes;
         TracedProgram {
             gate_port: self.gate_port,
+            is_sealed: self.author == Author::Rehearser,
             own_ports: rules.own_ports.clone().unwrap_or_default(),
             names_root: rules.root.is_some() && rules.edition >= 3,
             edition: rules.edition,
@@ -186,6 +188,8 @@ struct RunningProgram {
     /// The port on which it believes that it listens.
     seen_port: u16,
     guard: Child,
+    /// Only a sealed program has one.
+    relay: Option<Child>,
     output: ProgramOutput,
     _ports: ProgramPorts,
     _system_watch: Option<std::sync::mpsc::Sender<()>>,
@@ -441,6 +445,7 @@ impl Program {
         Ok(RunningProgram {
             command,
             seen_port: port,
+            relay: self.start_relay(&guard, &claimed)?,
             guard,
             output,
             _ports: claimed,
@@ -484,6 +489,16 @@ impl Program {
         Ok((guard, output))
     }
 
+    fn start_relay(&self, guard: &Child, ports: &ProgramPorts) -> io::Result<Option<Child>> {
+        let (Author::Rehearser, Some(guard)) = (self.plan.author, guard.pid()) else {
+            return Ok(None);
+        };
+        let role = ProcessRole::Relay { guard, port: ports.main.number() };
+        let mut command = Command::from(role.command()?);
+        command.env_clear().stdout(Stdio::null()).stderr(Stdio::null());
+        Child::start(&mut command, Restart::NEVER).map(Some)
+    }
+
     /// Waits until a process listens on the port.
     async fn wait_for_port(
         &mut self,
@@ -494,6 +509,10 @@ impl Program {
         loop {
             if let Some(error) = self.try_wait() {
                 return Err(error);
+            }
+            let relay = self.running.as_mut().and_then(|running| running.relay.as_mut());
+            if relay.is_some_and(Child::has_exited) {
+                return Err(self.start_error(&"the relay into its network has ended"));
             }
             if let Some(address) = search.attempt(port).await {
                 let endpoint = Endpoint::parse(&address.to_string());

@@ -12,6 +12,7 @@
 //! | `overlay` | namespaces: builds the writable root of an image instead |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
+//! | `seal` | keeps the instance of a rehearsal from every other process |
 //! | `machine` | checks that this machine offers what a version needs |
 //! | `guard`, `supervisor`, `first` | run the processes around the program |
 //! | `ordered_stop`, `ending` | stop it in order, and decide on each step |
@@ -35,6 +36,7 @@ mod ordered_stop;
 mod overlay;
 mod report;
 mod rules;
+mod seal;
 mod secret_links;
 pub(crate) mod stop;
 mod supervisor;
@@ -149,6 +151,9 @@ impl Sandbox {
         if plan.author == Author::Stranger {
             kernel.check_holds_stranger(&exceptions)?;
         }
+        if plan.author == Author::Rehearser && !kernel.has_mounts() {
+            return Err(io::Error::other("a rehearsal needs namespaces"));
+        }
         if !kernel.has_landlock() {
             return Ok(None);
         }
@@ -170,7 +175,11 @@ impl Sandbox {
             .rules()
             .unpacked_root()
             .map(|root| ProgramVersions::beside(&plan.home).roots().files(root));
-        let linked = plan.secret_folders.link_targets(&plan.home)?;
+        let mut closed = plan.closed.clone();
+        closed.extend(plan.secret_folders.link_targets(&plan.home)?);
+        if plan.author == Author::Rehearser {
+            closed.extend(seal::machine_sockets()?);
+        }
         Ok(Self {
             is_equal: plan.rules().has(Mechanism::Namespaces),
             edition: plan.rules().edition,
@@ -180,7 +189,7 @@ impl Sandbox {
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
             user_temporary: env::temp_dir(),
             root: root.map(access::resolve),
-            closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
+            closed: closed.iter().map(absolute).collect::<io::Result<_>>()?,
             author: plan.author,
             exceptions: plan.exceptions.with_environment()?,
             ..Self::default()
@@ -197,6 +206,10 @@ impl Sandbox {
         if self.root.is_some() { Path::new(AGREED_HOME) } else { &self.home }
     }
 
+    fn is_sealed(&self) -> bool {
+        self.author == Author::Rehearser
+    }
+
     fn maps_user(&self) -> bool {
         self.is_equal && self.edition >= 2
     }
@@ -209,10 +222,9 @@ impl Sandbox {
                 if self.image.is_some() { overlay::CAPABILITY } else { CapabilitySet::empty() };
             // Otherwise init makes that namespace, and stays outside it.
             let pids = self.kernel.pids && !self.behaviour.is_process_one;
-            mounts::prepare(pids, self.maps_user(), further)
-        } else {
-            Ok(())
+            mounts::prepare(pids, self.maps_user(), further)?;
         }
+        if self.is_sealed() { seal::isolate() } else { Ok(()) }
     }
 
     /// Confines this process, which has one thread, and everything that it starts. `line` is the

@@ -12,7 +12,7 @@ use crate::{
     status::first_instance::{FirstInstance, Start},
 };
 use quorate_ledger::Disk;
-use quorate_replica::{answers::differing_answer, difference::Difference, instance::CallLog as _};
+use quorate_replica::instance::CallLog as _;
 use quorate_system::locked;
 use quorate_types::{Call, Index};
 use std::{
@@ -190,7 +190,8 @@ impl<D: Disk> Follower<D> {
         let endpoint = program.wait_until_started(port).await.map_err(|it| it.to_string())?;
         let client = ServiceInstance::new(endpoint, self.rules.clone());
         let started = Instant::now();
-        let mut running = Running { start, program, client, next: start.next, has_served: false };
+        let mut running =
+            Running { start, program, client, next: start.point.next, has_served: false };
         while !matches!(self.first.state(), InstanceState::InStep { .. }) && !self.jobs.is_closed()
         {
             sleep(POLL_PERIOD).await;
@@ -246,10 +247,7 @@ impl<D: Disk> Follower<D> {
                     .await
                     .map_err(|it| it.to_string())?;
                 locked(lessons).pacing.note_answer(&call, Instant::now());
-                if let Some(answer) = differing_answer(&self.history.rules, answer, &logged)
-                    && let parts = Difference::between(index, &logged, &answer).parts
-                    && !locked(lessons).accepted.get(&index).is_some_and(|it| it.contains(parts))
-                {
+                if !locked(lessons).matches(&self.history.rules, (index, &logged), answer) {
                     // Before the first read, no read route can be the cause.
                     match running.has_served {
                         true => _ = differences.fetch_add(1, Relaxed),

@@ -1,5 +1,7 @@
 //! Rehearses programs that are functions.
 
+mod cases;
+mod program;
 
 use super::probes::LoggedCalls;
 use proptest::test_runner::{Config, RngSeed};

@@ -149,7 +149,7 @@ impl OwnProgram {
                 if let Some(start) = self.schedule.start_point() {
                     self.metrics.first.publish_start(
                         &plan,
-                        start.next,
+                        start,
                         self.schedule.checks.replacements(),
                     );
                 }

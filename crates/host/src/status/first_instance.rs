@@ -1,10 +1,14 @@
-//! What the first instance tells the read instance, which copies its starts.
+//! What the first instance tells the read instance and rehearsals, which copy its starts.
 
 use super::pacing::{PAUSE_MAX, Pacing};
-use crate::program::ProgramPlan;
-use quorate_replica::difference::Parts;
+use crate::program::{ProgramPlan, states::StartPoint};
+use quorate_replica::{
+    ExecutionRules,
+    difference::{Difference, Parts},
+    differing_answer,
+};
 use quorate_system::locked;
-use quorate_types::{Call, Index};
+use quorate_types::{Call, Exchange, Index, Response};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, atomic::AtomicU8},
@@ -16,7 +20,7 @@ use tokio::{sync::watch, time::Instant};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Start {
     pub(crate) plan: ProgramPlan,
-    pub(crate) next: Index,
+    pub(crate) point: StartPoint,
     /// How often the files that a plan names had been replaced by then.
     replacements: u64,
 }
@@ -31,7 +35,7 @@ pub(crate) struct FirstInstance {
 }
 
 /// What replays from the current start have needed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ReplayLessons {
     pub(crate) pacing: Pacing,
     /// The longest pause after every write.
@@ -51,6 +55,18 @@ impl ReplayLessons {
         self.pacing.pause_before(call, self.pause_limit, Instant::now())
     }
 
+    /// Whether an answer of a replay is the logged one, or differs only as operators have accepted.
+    pub(crate) fn matches(
+        &self,
+        rules: &ExecutionRules,
+        (entry, logged): (Index, &Exchange),
+        answer: Response,
+    ) -> bool {
+        let Some(answer) = differing_answer(rules, answer, logged) else { return true };
+        let parts = Difference::between(entry, logged, &answer).parts;
+        self.accepted.get(&entry).is_some_and(|accepted| accepted.contains(parts))
+    }
+
     /// Each attempt of the read instance finds only one difference, so it soon paces all writes.
     pub(crate) fn note_difference(&mut self, entry: Index) {
         self.pacing.note_difference(entry);
@@ -65,11 +81,12 @@ impl ReplayLessons {
 }
 
 impl FirstInstance {
-    pub(crate) fn publish_start(&self, plan: &ProgramPlan, next: Index, replacements: u64) {
-        let start = Some(Arc::new(Start { plan: plan.clone(), next, replacements }));
+    pub(crate) fn publish_start(&self, plan: &ProgramPlan, point: &StartPoint, replacements: u64) {
+        let start =
+            Some(Arc::new(Start { plan: plan.clone(), point: point.clone(), replacements }));
         if self.state.borrow().0 != start {
             *locked(&self.lessons) = ReplayLessons::default();
-            self.state.send_replace((start, next.0));
+            self.state.send_replace((start, point.next.0));
         }
     }
 

@@ -62,6 +62,13 @@ impl DiskMargin {
         check_rest(self.free_and_margin().0, MARGIN_MIN)
     }
 
+    /// Whether twice the margin stays free if something else takes this many bytes.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        let (free, margin) = self.free_and_margin();
+        let left = Room { bytes: free.bytes.saturating_sub(bytes), ..free };
+        warning(left, margin).is_none()
+    }
+
     /// Returns a warning if the margin is near. Below it, no request can free any space.
     pub fn warning(&self) -> Option<ProgramWarning> {
         let (free, margin) = self.free_and_margin();

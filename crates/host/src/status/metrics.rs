@@ -139,6 +139,11 @@ impl InstanceMetrics {
         published.findings.is_some() || published.problem.is_some() && published.prevents_serving
     }
 
+    /// Returns how long a replay from the last start would take.
+    pub(crate) fn replay_time(&self) -> Duration {
+        locked(&self.published).replay_time
+    }
+
     /// Returns whether the program has got a call since it started.
     pub fn was_called(&self) -> bool {
         locked(&self.published).was_called

@@ -15,7 +15,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 const ENTRIES_MAX: usize = 64;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Pacing {
     differed: BTreeSet<Index>,
     /// The last write, and when it was answered.

@@ -7,7 +7,7 @@
 use crate::{
     DiskMargin,
     program::{
-        Preamble, Program, error::quote_output, report, sandbox::stop::Stopped,
+        Preamble, Program, ProgramPlan, error::quote_output, report, sandbox::stop::Stopped,
         versions::ProgramVersions,
     },
     status::state_loss::StateLoss,
@@ -51,11 +51,7 @@ impl SaveAttempts {
             return Ok(());
         };
         let failed = format!("at the checkpoint or deployment before {point}, the program {cause}");
-        let is_unusual =
-            disk.check_before().is_err() || report::has_stopped_cleanly(&versions, &version);
-        let is_named =
-            || saving.keep_killed.is_some_and(|name| versions.is_named_by(&version, &name));
-        if keeps_files(stopped, &rules, is_unusual) || stopped != Stopped::Lost && is_named() {
+        if is_tolerated(stopped, program.plan(), version, disk) {
             report::note_not_saved(
                 &versions,
                 &format!("{failed}; whatever it had not saved is lost"),
@@ -69,6 +65,42 @@ impl SaveAttempts {
         report::note_not_saved(&versions, &format!("{failed}; {advice}"));
         Err(StateLoss::NotSaved { cause: failed, advice, output: quote_output(&output) })
     }
+}
+
+/// Stops the instance of a rehearsal by the same rules, but leaves no note. It has one attempt,
+/// beside the live instance, and so gets twice the time.
+///
+/// # Errors
+/// How it has ended, and what operators can do, if a replica would not keep its files.
+pub(crate) async fn try_stop(
+    program: &mut Program,
+    version: Digest,
+    time: UnixMillis,
+) -> Result<(), (Stopped, String)> {
+    let plan = program.plan();
+    let grace = if plan.rules().folder { plan.saving.timeout * 2 } else { OLD_TIMEOUT };
+    let (stopped, output) = program.stop_after_saving(time, grace).await;
+    let Some(cause) = cause_of(stopped, grace) else { return Ok(()) };
+    if is_tolerated(stopped, program.plan(), version, &DiskMargin::default()) {
+        return Ok(());
+    }
+    let more_time = if stopped == Stopped::Killed { "raise save_timeout_ms, or " } else { "" };
+    let text = format!(
+        "the running version does not save: it {cause}. In [copy], {more_time}set keep_killed = \
+         \"{version}\" to go on with whatever it has saved, and restart{}",
+        quote_output(&output)
+    );
+    Err((stopped, text))
+}
+
+/// Whether the files of a stop that was not clean are kept anyway.
+fn is_tolerated(stopped: Stopped, plan: &ProgramPlan, version: Digest, disk: &DiskMargin) -> bool {
+    let versions = ProgramVersions::beside(&plan.home);
+    let is_unusual =
+        disk.check_before().is_err() || report::has_stopped_cleanly(&versions, &version);
+    let named = plan.saving.keep_killed.as_ref();
+    let is_named = || named.is_some_and(|name| versions.is_named_by(&version, name));
+    keeps_files(stopped, &plan.rules(), is_unusual) || stopped != Stopped::Lost && is_named()
 }
 
 /// Says what went wrong, unless the stop was clean.

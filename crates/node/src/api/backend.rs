@@ -32,8 +32,10 @@ use quorate_gateway::{
 use quorate_host::{
     InstanceState, READ_ROUTE_WRITES,
     program::{ProgramPlan, SystemChanges, report, versions::ProgramVersions},
+    rehearsal::Rehearser,
     route,
 };
+use quorate_ledger::FileDisk;
 use quorate_proof::{GroupId, ReadKind, idempotency};
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{
@@ -71,7 +73,7 @@ pub(crate) struct NodeParts {
     pub(crate) replies: Arc<Replies>,
     pub(crate) published: PublishedLog,
     pub(crate) pruning: Arc<PruningStatus>,
-
+    pub(crate) rehearser: Option<Arc<Rehearser<FileDisk>>>,
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,
     pub(crate) links: Links,

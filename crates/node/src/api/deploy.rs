@@ -6,6 +6,7 @@ mod calls;
 mod dropped;
 mod missing;
 mod own_acceptance;
+mod rehearsal;
 mod start;
 mod waiting;
 
@@ -216,6 +217,7 @@ impl Node {
             withdraws,
             removes: RemovedFiles::default(),
             start: None,
+            rehearsal: None,
         };
         // A member must always be able to add a decided version.
         if proposes {
@@ -223,12 +225,21 @@ impl Node {
             let mut needed = missing.into_iter().chain(deployments.version);
             let lacked = needed.find(|needed| !versions.is_complete(needed));
             self.check_may_vote(version, lacked, &new, &deployments)?;
-            let checked = self.check_switch(plan, version, &new, &deployments).await;
+            let checked = async {
+                (staged.start, staged.removes) =
+                    self.check_switch(plan, version, &new, &deployments).await?;
+                if new.accept {
+                    staged.rehearsal =
+                        self.rehearse(&versions, version, &new, &deployments).await?;
+                }
+                Ok::<(), Refusal>(())
+            };
+            let checked = checked.await;
             if self.deployments().version == Some(version) {
                 // The other operators were faster.
                 return Ok(StagedVersion { is_running: true, ..staged });
             }
-            (staged.start, staged.removes) = checked?;
+            checked?;
         }
         if new.accept && (withdraws || proposes) {
             let serial = own.map_or(0, |own| own.serial.saturating_add(1)).max(wall_clock().0);

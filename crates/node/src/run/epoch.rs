@@ -140,7 +140,7 @@ impl RunningEpoch {
             secret,
             published: PublishedLog::new(config, keys.cosigner(), lasting.reader.clone()),
             pruning: Arc::clone(&lasting.pruning),
-
+            rehearser: lasting.rehearser.clone(),
             status,
             vote_signer: keys.vote_signer(),
             links,

@@ -27,6 +27,7 @@ use quorate_gateway::Tls;
 use quorate_host::{
     AnswerCallback, CallHistory, Host, InstanceSnapshots, LaterEpochs, ReadHost, ResetMethod,
     ServiceInstance, Unbatcher,
+    rehearsal::{RehearsalParts, Rehearser},
 };
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_proof::Coverage;
@@ -48,6 +49,7 @@ pub(super) struct Lasting {
     pub(super) pruned_epoch: watch::Sender<PrunedEpoch>,
     pub(super) host: Option<Arc<Host>>,
     pub(super) read_host: Option<Arc<ReadHost>>,
+    pub(super) rehearser: Option<Arc<Rehearser<FileDisk>>>,
     pub(super) metrics: Arc<BarrierMetrics>,
     pub(super) tls: Option<Tls>,
     /// Where the instance's answers go, for the slots after the one given.
@@ -77,6 +79,7 @@ impl Lasting {
         let host = start_host(config, &coverage, &reader, &recovered, on_answers)?;
         let read_host =
             start_read_host(config, host.as_ref(), history(config, &coverage, &reader))?;
+        let rehearser = rehearser(config, host.as_ref(), history(config, &coverage, &reader));
         let (pruned_epoch, epoch) = watch::channel(PrunedEpoch::of(config));
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), epoch);
         let pruning = pruner.status();
@@ -97,6 +100,7 @@ impl Lasting {
             pruned_epoch,
             host: host.map(Arc::new),
             read_host: read_host.map(Arc::new),
+            rehearser: rehearser.map(Arc::new),
             metrics: Arc::default(),
             answers_to,
             epochs: config.later_epochs().clone(),
@@ -162,6 +166,19 @@ fn start_read_host(
         ReadHost::start(history, rules, routes.clone(), Arc::clone(first.metrics()))
     });
     host.transpose().map_err(RunError::no_thread)
+}
+
+fn rehearser(
+    config: &Config,
+    host: Option<&Host>,
+    history: CallHistory<FileDisk>,
+) -> Option<Rehearser<FileDisk>> {
+    Some(Rehearser::new(RehearsalParts {
+        history,
+        rules: config.instance_rules()?,
+        plan: config.program()?.clone(),
+        instance: Arc::clone(host?.metrics()),
+    }))
 }
 
 fn history(

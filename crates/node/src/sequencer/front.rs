@@ -191,6 +191,7 @@ impl SequencerOperations for Front {
             withdraws: false,
             removes: Default::default(),
             start: None,
+            rehearsal: None,
         })
     }
 }

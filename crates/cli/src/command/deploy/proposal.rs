@@ -1,6 +1,6 @@
 //! Hands a version to the operator's replicas, and has them vote for it.
 
-use super::{hints, rules};
+use super::{hints, rehearsal, rules};
 use crate::{
     Console, Failure,
     operations::{TargetReplicas, post},
@@ -60,7 +60,7 @@ impl Proposal<'_> {
             self.stage(&mut request, console).await?;
         reached.retain(|endpoint| self.target.voter(endpoint).is_some());
         self.target.check_enough(reached.iter(), "deploy-unanswered")?;
-        let staged =
+        let mut staged =
             last.ok_or_else(|| Failure::failed("deploy-unanswered", "no replica is reachable"))?;
         if staged.is_running && !staged.is_new && !staged.withdraws {
             rules::check_none_pending(&reached, &staged.version).await?;
@@ -81,9 +81,17 @@ impl Proposal<'_> {
         print_effects(console, &request, &staged);
         request.accept = true;
         for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
-            if self.send_with_hints(endpoint, &request).await?.version != staged.version {
+            let vote = self.send_with_hints(endpoint, &request);
+            let voted = rehearsal::explain_wait(vote, console).await?;
+            if voted.version != staged.version {
                 let message = "the files changed while they were read";
                 return Err(Failure::failed("deploy-outdated", message));
+            }
+            if let Some(rehearsed) = voted.rehearsal {
+                rehearsal::print(&rehearsed, console);
+                staged.rehearsal = Some(rehearsed);
+                // This operator's other replicas have the same data, on the same machine.
+                request.discard.push(rehearsal::ALL_ROUTES.to_owned());
             }
         }
         Ok((staged, reached))
@@ -188,7 +196,7 @@ fn print_effects(console: &Console, request: &NewVersion, staged: &StagedVersion
     if removes.count > 0 {
         console.line(removal_text(removes));
     }
-    if !request.discard.is_empty() {
+    if request.discard.iter().any(|path| !path.starts_with('/')) {
         console.note(WRITTEN_FILES_STAY);
     }
 }

@@ -60,7 +60,7 @@ fn a_version_that_does_not_start_is_replaced_but_one_that_is_only_silent_is_not(
     fixture.wait_until_serving();
     assert_eq!(fixture.count(0).exits(0).stdout, "1");
 
-    fixture.deploy("echo 500 >count; exit 3").fails(1, "program-ended");
+    fixture.deploy_with("echo 500 >count; exit 3", &["--discard=/"]).fails(1, "program-ended");
     fixture.user.write("app/form", "{} fixed");
     let fixed = fixture.deploy(&fixture.line).exits(0);
     assert!(fixed.stderr.contains("leaves no trace"), "{fixed:?}");

@@ -26,6 +26,8 @@ pub enum Author {
     Operator,
     /// Somebody else. They open no path, and the program reaches no server.
     Stranger,
+    /// The operator, for a rehearsal. The program gets its paths, but reaches no other process.
+    Rehearser,
 }
 
 /// Something that a system without namespaces can only allow or forbid as a whole.

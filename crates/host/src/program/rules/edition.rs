@@ -42,6 +42,8 @@ pub(crate) struct Behaviour {
     pub(crate) stays_inspectable: bool,
     /// Whether files get their time in locked folders too, and after inotify has overflowed.
     pub(crate) dates_all_files: bool,
+    /// Whether it cannot make a network namespace.
+    pub(crate) shares_network: bool,
 }
 
 impl Behaviour {
@@ -78,6 +80,7 @@ impl Behaviour {
             sorts_whole_folders: is_new,
             stays_inspectable: is_new,
             dates_all_files: is_new,
+            shares_network: is_new,
         }
     }
 }

@@ -8,7 +8,7 @@ mod needs;
 #[cfg(test)]
 mod tests;
 
-use super::{SHARED, Sandbox};
+use super::{SHARED, Sandbox, seal::is_socket};
 use crate::program::{Author, rules::user::USER_FILES, versions::linked};
 use needs::NeededPaths;
 use std::{
@@ -107,14 +107,17 @@ impl AccessList {
         // Backups and archives are wherever an operator put them, often in the replica's folder.
         let parents = closed.iter().filter_map(|path| path.parent());
         let mut found: BTreeSet<_> = parents.filter(|it| has_config(it)).map(Into::into).collect();
-        named.iter().for_each(|path| find_quorate_files(path, &mut found));
+        // The machine's list of sockets lacks those that a container has bound in a shared folder.
+        let is_closed =
+            |path: &Path| is_quorate_file(path) || sandbox.is_sealed() && is_socket(path);
+        named.iter().for_each(|path| find_closed(path, is_closed, &mut found));
         let roots = installed.union(&named);
         let roots = roots.filter(|root| !closed.iter().any(|path| root.starts_with(path)));
-        let mut roots: Vec<_> = roots.filter(|root| !is_quorate_file(root)).cloned().collect();
+        let mut roots: Vec<_> = roots.filter(|root| !is_closed(root)).cloned().collect();
         // A version's own copies are inside the data folder, which is closed.
         if let Some(files) = sandbox.files.as_ref().filter(|it| linked::folder_of(it).exists()) {
             for folder in access.follow_all([files.clone(), linked::folder_of(files)].into_iter()) {
-                find_quorate_files(&folder, &mut found);
+                find_closed(&folder, is_closed, &mut found);
                 roots.push(folder);
             }
         }
@@ -223,8 +226,8 @@ fn first_link(path: &Path) -> Option<(PathBuf, PathBuf, PathBuf)> {
     None
 }
 
-/// Finds replicas, keys, backups and archives below a folder, breadth first.
-fn find_quorate_files(folder: &Path, found: &mut BTreeSet<PathBuf>) {
+/// Finds replicas and closed files below a folder, breadth first.
+fn find_closed(folder: &Path, is_closed: impl Fn(&Path) -> bool, found: &mut BTreeSet<PathBuf>) {
     let (mut folders, mut seen) = (VecDeque::from([folder.to_owned()]), 0);
     while let Some(folder) = folders.pop_front() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -233,7 +236,7 @@ fn find_quorate_files(folder: &Path, found: &mut BTreeSet<PathBuf>) {
                 return;
             }
             let (path, is_folder) = (entry.path(), entry.file_type().is_ok_and(|it| it.is_dir()));
-            if is_folder && has_config(&path) || is_quorate_file(&path) {
+            if is_folder && has_config(&path) || is_closed(&path) {
                 found.insert(path);
             } else if is_folder && !needs::is_packages(&path) && path != Path::new("/proc") {
                 folders.push_back(path);

@@ -9,7 +9,7 @@ use super::{
     KernelFeatures,
     kernel::{ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
-use crate::program::{Allowance, SandboxExceptions, parent_of};
+use crate::program::{Allowance, SandboxExceptions, parent_of, rules::edition::Behaviour};
 use libc::{EAFNOSUPPORT, ENOSYS, EOPNOTSUPP, EPERM, EPROTONOSUPPORT, c_long};
 use rustix::process::{Pid, getpid, getppid, getuid};
 use seccompiler::{
@@ -117,6 +117,9 @@ pub(super) fn compile(
         denials.deny_attributes(users);
         denials.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, FS_IOC_FIEMAP)]);
     }
+    if Behaviour::of_edition(edition).shares_network {
+        denials.deny_own_network();
+    }
     // An image's one real user owns everything, but entrypoints expect these calls to succeed.
     match users {
         UserCalls::Real => {}
@@ -177,6 +180,14 @@ impl Denials {
         }
         // Lowering another process's limits can kill it, like a signal.
         self.deny(EPERM, libc::SYS_prlimit64, [is_not(0, 0), (2, Length::Qword, Operator::Ne, 0)]);
+    }
+
+    /// A unit must allow such namespaces for rehearsals, but they open much of the kernel. It also
+    /// forbids `clone3`, whose flags no filter can see.
+    fn deny_own_network(&mut self) {
+        for call in [libc::SYS_unshare, libc::SYS_clone] {
+            self.deny(EPERM, call, [masked(0, libc::CLONE_NEWNET, libc::CLONE_NEWNET)]);
+        }
     }
 
     fn deny_truncation(&mut self) {

@@ -15,6 +15,7 @@
 use super::{
     Probe, Sandbox, descriptors, first, launch, mounts,
     old_stop::OldStop,
+    seal,
     stop::Stopped,
     supervisor::{self, Ended, StopRules, supervise},
 };
@@ -56,6 +57,8 @@ pub(crate) enum ProcessRole {
     Init(GuardedJob, Option<Sandbox>),
     /// The process that becomes an image's entrypoint, as process 1.
     First(GuardedJob, Sandbox),
+    /// The way into the network of a sealed program.
+    Relay { guard: u32, port: u16 },
     /// A probe of a kernel feature.
     Probe(Probe),
 }
@@ -161,6 +164,7 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
         ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
         ProcessRole::Init(job, sandbox) => init(job, sandbox),
         ProcessRole::First(job, sandbox) => first::run(&job, &sandbox),
+        ProcessRole::Relay { guard, port } => seal::relay(guard, port),
         ProcessRole::Probe(probe) => {
             let outcome = probe.run();
             let code = i32::from(outcome.is_err());

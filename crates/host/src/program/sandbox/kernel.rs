@@ -8,7 +8,7 @@ use super::{
     access::AccessList,
     filter::{self, Fallbacks, UserCalls},
     guard::{ProcessRole, fix_addresses},
-    mounts, overlay,
+    mounts, overlay, seal,
     supervisor::wait_for_tracer,
 };
 use landlock::{
@@ -70,6 +70,9 @@ pub(in crate::program) enum Probe {
     Trace,
     Traced,
     FixedAddresses,
+    Seal {
+        maps_user: bool,
+    },
 }
 
 /// The mechanisms that [`LIMIT`] allows.
@@ -194,6 +197,10 @@ impl Probe {
                 wait_for_tracer().and_then(|()| tracer::check_from_inside()).map(|()| String::new())
             }
             Self::FixedAddresses => fix_addresses().map(|()| String::new()),
+            Self::Seal { maps_user } => {
+                mounts::prepare(false, maps_user, CapabilitySet::empty())?;
+                seal::isolate().map(|()| String::new())
+            }
             Self::Mounts { pids } => mounts::enter(&mut AccessList::of_system()?, None, None, pids)
                 .map(|()| String::new()),
         }

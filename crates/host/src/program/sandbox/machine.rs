@@ -45,6 +45,19 @@ impl Mechanism {
 }
 
 impl Preamble {
+    /// Returns why a program with these rules cannot be rehearsed on this machine, if it cannot.
+    pub(crate) fn why_not_sealed(&self) -> Option<String> {
+        if !self.has(Mechanism::Trace) || !self.has(Mechanism::Namespaces) {
+            return Some("both versions must have `--agree trace,namespaces`".to_owned());
+        }
+        let outcome = Probe::Seal { maps_user: self.edition >= 2 }.run_in_child();
+        let refusal = outcome.unwrap_or_else(|error| Err(error.to_string())).err()?;
+        Some(format!(
+            "this machine forbids a sealed instance ({refusal}); in a unit, add `net` to \
+             RestrictNamespaces="
+        ))
+    }
+
     /// Checks that this machine offers all mechanisms, and enough descriptors.
     pub fn check_machine(&self) -> Result<(), ProgramError> {
         self.check_descriptors()?;

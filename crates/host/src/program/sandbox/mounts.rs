@@ -343,7 +343,7 @@ pub(super) fn context<E: Into<io::Error>>(what: &str) -> impl Fn(E) -> io::Error
 }
 
 #[expect(deprecated, reason = "it is unsound only with `UnshareFlags::FILES`, which nobody passes")]
-fn unshare(flags: UnshareFlags) -> rustix::io::Result<()> {
+pub(super) fn unshare(flags: UnshareFlags) -> rustix::io::Result<()> {
     rustix::thread::unshare(flags)
 }
 

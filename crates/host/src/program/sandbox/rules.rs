@@ -25,7 +25,10 @@ const PORT_RANGE_DEFAULT: RangeInclusive<u16> = 32_768..=60_999;
 pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), RulesetError> {
     let abi = ABI::from(i32::from(sandbox.kernel.landlock.min(ABI_KNOWN)));
     let all = AccessFs::from_all(abi);
-    let read = AccessFs::from_read(abi) | all & AccessFs::ResolveUnix;
+    let mut read = AccessFs::from_read(abi);
+    if !sandbox.is_sealed() {
+        read |= all & AccessFs::ResolveUnix;
+    }
     let (network, scopes) = (AccessNet::from_all(abi), Scope::from_all(abi));
     let mut rules = Ruleset::default().handle_access(all)?;
     if !network.is_empty() {

@@ -56,8 +56,10 @@ impl InheritedFiles {
         let (_lock, spare) = (lock_folder(&self.kept)?, files::spare(home));
         files::keep_as_spare(home)?;
         files::recreate(home, None, time)?;
-        // This fails if the program has its own spare, or if the store has none.
-        let _ = fs::rename(files::spare(self.kept.parent().unwrap_or(home)), &spare);
+        if let Some(stored) = &self.spare {
+            // This fails if the program has its own spare, or if the store has none.
+            let _ = fs::rename(stored, &spare);
+        }
         let filled = self.fill(home, new_files, time, rules);
         if filled.is_err() {
             // A part of a copy must not keep a full disk full.

@@ -5,7 +5,7 @@ use super::{
     kept_layer::{self, KeptLayer},
     switch::Manifest,
 };
-use crate::program::{FilesError, ProgramPlan, plan::InheritedFiles};
+use crate::program::{FilesError, ProgramPlan, files, plan::InheritedFiles};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
@@ -68,10 +68,10 @@ pub struct LastSwitch {
 pub(super) struct KeptState {
     pub(super) folder: PathBuf,
     /// Tells the folder from one that replaces it.
-    inode: Option<u64>,
+    pub(super) inode: Option<u64>,
     pub(super) shipped: Option<Digest>,
     /// The position of the next record, on a chain with a layer 2.
-    position: Option<Position>,
+    pub(super) position: Option<Position>,
 }
 
 impl KeptStates {
@@ -143,6 +143,7 @@ impl KeptStates {
         let inherits = start.kept.as_ref().map(|kept| InheritedFiles {
             kept: kept.folder.clone(),
             shipped: kept.shipped.as_ref().map(files),
+            spare: Some(files::spare(self.path())),
         });
         let agreed = plan.agreed.clone().map(|agreed| match start.time {
             Some(time) => agreed.resuming_at(start.seed(), time).in_epoch_before(start.next),

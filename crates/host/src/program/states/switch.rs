@@ -146,7 +146,12 @@ impl KeptStates {
     }
 
     /// Describes the folders that a program has left, if its version has the rule `folder`.
-    fn write_index(&self, home: &Path, kept: &Path, start: &StartPoint) -> io::Result<()> {
+    pub(super) fn write_index(
+        &self,
+        home: &Path,
+        kept: &Path,
+        start: &StartPoint,
+    ) -> io::Result<()> {
         let version = self.versions().folder(&start.version);
         let rules = Preamble::of(&fs::read_to_string(version.join("line"))?);
         if !rules.folder {

@@ -9,6 +9,7 @@
 
 mod address;
 mod loopback;
+mod sealed;
 mod table;
 
 pub(super) use loopback::PostponedCall;
@@ -53,6 +54,7 @@ pub(super) struct Network {
     port: u16,
     table: PortTable,
     gate_port: Option<u16>,
+    is_sealed: bool,
     notices: Notices,
     /// The listeners on the agreed port, and their connections.
     listeners: Sockets,
@@ -97,6 +99,7 @@ impl Network {
             port: program.seen_port,
             table: PortTable::new(program),
             gate_port: program.gate_port,
+            is_sealed: program.is_sealed,
             notices,
             listeners,
             connections,
@@ -115,6 +118,12 @@ impl Network {
             && Address::write_loopback(thread, at, length_at, self.port).is_some()
         {
             return Some(Action::Return(0));
+        }
+        if self.is_sealed
+            && call.number == libc::SYS_connect
+            && sealed::is_sealed_out(thread, at, length_at)
+        {
+            self.notices.print(Notice::SealedOut);
         }
         if self.opens_port(call) {
             if self.just_tied.has(thread, socket) {

@@ -45,6 +45,17 @@ impl ProgramVersions {
         Ok(self.contains(served).then_some(false))
     }
 
+    /// Whether the stored version `new` is the program that ran before `running`. The `earlier`
+    /// versions begin with the oldest.
+    pub fn is_previous(&self, new: &Digest, running: &Digest, earlier: &[Digest]) -> bool {
+        // `--again` and a new interval make other versions of the same program.
+        let is_running = |version: &&Digest| {
+            self.are_equal(Parts::CodeAndInputs, running, version).unwrap_or(false)
+        };
+        let previous = earlier.iter().rev().find(|version| !is_running(version));
+        previous.is_some_and(|previous| self.goes_back(new, previous, running) == Ok(Some(true)))
+    }
+
     fn are_equal(&self, parts: Parts, stored: &Digest, other: &Digest) -> io::Result<bool> {
         let (rules, line) = self.rules_and_line(stored)?;
         let files = self.folder(stored).join("files");

@@ -103,7 +103,7 @@ impl NeededPaths {
             search.pending.extend(paths_in(&read_text(&settings)));
         }
         in_home(&[".local"]).iter().for_each(|prefix| search.add_editable_packages(prefix));
-        if sandbox.author == Author::Operator {
+        if sandbox.author != Author::Stranger {
             search.scan_command_line(line);
             search.scan_program_files();
         }

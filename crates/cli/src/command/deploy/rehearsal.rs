@@ -1,0 +1,42 @@
+//! Tells the operator how the rehearsal of a deployment went.
+
+use crate::Console;
+use quorate_gateway::Rehearsal;
+use std::{pin::pin, time::Duration};
+use tokio::time::timeout;
+
+/// The `--discard` that skips a rehearsal.
+pub(super) const ALL_ROUTES: &str = "/";
+
+/// A longer wait gets an explanation.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// Waits for a replica's vote.
+pub(super) async fn explain_wait<T>(vote: impl Future<Output = T>, console: &Console) -> T {
+    let mut vote = pin!(vote);
+    if let Ok(answer) = timeout(SILENCE_MAX, &mut vote).await {
+        return answer;
+    }
+    console.note("the replica tries this on a copy of the data first, for up to ten minutes");
+    vote.await
+}
+
+pub(super) fn print(rehearsal: &Rehearsal, console: &Console) {
+    if let Some(warning) = &rehearsal.warning {
+        console.warning(&warning.code, &warning.reason);
+    } else if !console.is_json() {
+        console.line(summary(rehearsal));
+        for note in &rehearsal.notes {
+            console.line(format_args!("          {note}"));
+        }
+    }
+}
+
+fn summary(rehearsal: &Rehearsal) -> String {
+    match (&rehearsal.untested, rehearsal.requests) {
+        (Some(reason), _) => format!("untested  {reason}"),
+        (None, 0) => "rehearsed nothing: no logged request shows written data".to_owned(),
+        (None, 1) => "rehearsed 1 request still shows its data".to_owned(),
+        (None, count) => format!("rehearsed {count} requests still show their data"),
+    }
+}

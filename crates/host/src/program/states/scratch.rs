@@ -1,0 +1,126 @@
+//! Holds the files of a rehearsal, apart from the store. It only reads the replica's own.
+//!
+//! ```text
+//! DATA/rehearsal/         the scratch instance's private folder
+//! DATA/rehearsal-state/   what it has saved
+//! ```
+//!
+//! Nothing here is made durable, and the next start of the replica removes both.
+
+use super::{
+    KeptStates, StartPoint,
+    retire::{FolderLock, lock_folder},
+    start::KeptState,
+    switch::Manifest,
+};
+use crate::program::{
+    Author, FilesError, NoticeBoard, ProgramPlan,
+    files::{self, ROOTS, list_entries},
+};
+use quorate_types::{Digest, Index, UnixMillis, Wire as _};
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+/// The files of one rehearsal.
+pub(crate) struct ScratchFiles {
+    states: KeptStates,
+    /// The program as it is configured, but in the rehearsal's folder.
+    plan: ProgramPlan,
+    last: StartPoint,
+    /// Keeps the replica from reusing the last state's files, if it gets a newer one meanwhile.
+    _lock: Option<FolderLock>,
+    /// The point after the switch, with the running version.
+    saved: StartPoint,
+}
+
+fn home_beside(home: &Path) -> PathBuf {
+    home.with_file_name("rehearsal")
+}
+
+fn saved_beside(home: &Path) -> PathBuf {
+    home.with_file_name("rehearsal-state")
+}
+
+impl ScratchFiles {
+    /// Prepares a switch before the entry `next`, for an instance that has started at `last`.
+    pub(crate) fn new(
+        configured: &ProgramPlan,
+        last: StartPoint,
+        (next, time): (Index, UnixMillis),
+    ) -> Result<Self, FilesError> {
+        let home = home_beside(&configured.home);
+        Ok(Self {
+            states: KeptStates::beside(&home),
+            plan: ProgramPlan { home, author: Author::Rehearser, ..configured.clone() },
+            _lock: last.kept_folder().map(lock_folder).transpose()?,
+            saved: StartPoint { next, time: Some(time), ..last.clone() },
+            last,
+        })
+    }
+
+    /// Removes the files of any rehearsal, once its instance has exited.
+    pub(crate) fn remove(configured: &ProgramPlan) -> Result<(), FilesError> {
+        let home = home_beside(&configured.home);
+        // A full disk may keep this from waiting, and needs the removal most.
+        let waited = if home.exists() { files::wait_for_previous(&home) } else { Ok(()) };
+        files::remove(&saved_beside(&home)).and(files::remove(&home)).and(waited)
+    }
+
+    /// Returns how to start as the replica's instance did. The plans are `None` without the version.
+    pub(crate) fn plan_of_last(&self) -> Option<ProgramPlan> {
+        self.plan_at(&self.last)
+    }
+
+    /// Returns how to start a version after the switch.
+    pub(crate) fn plan_of_saved(&self, version: Digest) -> Option<ProgramPlan> {
+        self.plan_at(&StartPoint { version, ..self.saved.clone() })
+    }
+
+    /// Likewise, but without any data.
+    pub(crate) fn plan_of_empty(&self, version: Digest) -> Option<ProgramPlan> {
+        self.plan_at(&StartPoint { version, kept: None, ..self.saved.clone() })
+    }
+
+    fn plan_at(&self, start: &StartPoint) -> Option<ProgramPlan> {
+        let mut plan = self.states.plan(start, &self.plan)?;
+        plan.system = None;
+        plan.notices = NoticeBoard::reporting_to(drop);
+        if let Some(inherits) = &mut plan.inherits {
+            inherits.spare = None;
+        }
+        Some(plan)
+    }
+
+    /// Keeps the files of the instance, which has started from the last state and has exited.
+    pub(crate) fn keep(&mut self) -> Result<(), FilesError> {
+        let home = &self.plan.home;
+        let folder = saved_beside(home);
+        let to_error = FilesError::at(&folder);
+        files::wait_for_previous(home)?;
+        files::remove(&folder)?;
+        fs::create_dir(&folder).map_err(&to_error)?;
+        for root in ROOTS {
+            fs::rename(home.join(root), folder.join(root)).map_err(&to_error)?;
+        }
+        self.states.write_index(home, &folder, &self.last).map_err(&to_error)?;
+        let StartPoint { next, version, time, .. } = self.saved;
+        let shipped = Some(version);
+        let manifest = Manifest { next, time: time.unwrap_or_default(), version, shipped };
+        fs::write(folder.join("note"), manifest.to_wire()).map_err(&to_error)?;
+        self.saved.kept = Some(KeptState { folder, inode: None, shipped, position: None });
+        Ok(())
+    }
+
+    /// Returns the room that the files of a start take.
+    pub(crate) fn bytes_of(plan: &ProgramPlan) -> u64 {
+        let kept = plan.inherits.as_ref().map(|inherits| &inherits.kept);
+        let Some(folder) = kept.or(plan.files.as_ref()) else { return 0 };
+        // The copy reports what cannot be read.
+        let entries = list_entries(folder, false).unwrap_or_default();
+        let files = entries.iter().filter_map(|path| folder.join(path).symlink_metadata().ok());
+        files.map(|metadata| metadata.blocks() * 512).sum()
+    }
+}

@@ -1,0 +1,168 @@
+//! Sends the probes to an instance.
+
+use super::{
+    comparison::{Answer, Expectation, Expectations, Observation},
+    credentials::{Credential, identity},
+    logins::{Login, NewCredentials},
+    marks::Marks,
+    probes::{LoggedCalls, Probe, follow, is_allowed},
+    routes::DiscardedRoutes,
+    stage::{Origin, Setback, Stage},
+};
+use quorate_types::{Index, Request};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    rc::Rc,
+    sync::Arc,
+};
+
+/// All probes have the same seed.
+const PROBE_SEED: Index = Index(0);
+
+const UNAVAILABLE: u16 = 503;
+
+pub(super) struct Observer<'a, S, L> {
+    pub(super) stage: &'a mut S,
+    pub(super) marks: Marks,
+    discarded: &'a DiscardedRoutes,
+    log: &'a L,
+    /// The first entry in which a login is looked for.
+    first: u64,
+    logins: BTreeMap<BTreeSet<Credential>, Option<Rc<Login>>>,
+}
+
+impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
+    pub(super) fn new(
+        stage: &'a mut S,
+        (log, entries): (&'a L, Range<u64>),
+        marks: Marks,
+        discarded: &'a DiscardedRoutes,
+    ) -> Self {
+        Self { stage, marks, discarded, log, first: entries.start, logins: BTreeMap::new() }
+    }
+
+    /// Sends a probe, and follows one redirect.
+    pub(super) async fn ask(&mut self, request: &Arc<Request>) -> Result<Answer, Setback> {
+        let first = self.stage.ask(Arc::clone(request), PROBE_SEED).await?;
+        let location = if first.status / 100 == 3 { first.field("location") } else { None };
+        let target = location.and_then(|location| follow(request, location));
+        let last = match target {
+            Some(target) if is_allowed(&target.path, self.discarded) => {
+                self.stage.ask(target.into(), PROBE_SEED).await?
+            }
+            _ => first.clone(),
+        };
+        Ok(Answer::of(&self.marks, request, [&first, &last]))
+    }
+
+    /// Starts an instance, and looks what it shows.
+    pub(super) async fn observe(
+        &mut self,
+        origin: Origin,
+        expected: &Expectations,
+    ) -> Result<Observation, Setback> {
+        self.stage.start(origin).await?;
+        self.observe_running(expected).await
+    }
+
+    pub(super) async fn observe_running(
+        &mut self,
+        expected: &Expectations,
+    ) -> Result<Observation, Setback> {
+        let mut seen = Observation::default();
+        for _pass in 0..2 {
+            seen.answers.clear();
+            for Expectation { probe, .. } in &expected.all {
+                let mut answer = self.ask(&probe.request).await?;
+                while answer.status == UNAVAILABLE && self.stage.wait_for_start().await {
+                    answer = self.ask(&probe.request).await?;
+                }
+                seen.marks.extend(&answer.marks);
+                seen.answers.push(answer);
+            }
+        }
+        seen.unavailable = seen.answers.iter().position(|answer| answer.status == UNAVAILABLE);
+        self.log_in_again(expected, &mut seen).await?;
+        Ok(seen)
+    }
+
+    /// Repeats the probes that may have lost their session, with a new one.
+    async fn log_in_again(
+        &mut self,
+        expected: &Expectations,
+        seen: &mut Observation,
+    ) -> Result<(), Setback> {
+        let mut by_login = BTreeMap::<Index, (Rc<Login>, Vec<usize>)>::new();
+        for (position, Expectation { probe, answer: before, is_stable }) in expected.counted() {
+            let answer = &seen.answers[position];
+            let has_changed = *is_stable && answer != before;
+            let may_be_anonymous = has_changed || !before.marks.is_subset(&answer.marks);
+            if !(answer.is_denied || may_be_anonymous) || identity(&probe.request).is_empty() {
+                continue;
+            }
+            match self.login_of(probe) {
+                Some(login) if answer.is_denied || login.looks_like_one => {
+                    let entry = login.steps.last().map(|step| step.entry).unwrap_or_default();
+                    by_login.entry(entry).or_insert((login, Vec::new())).1.push(position);
+                }
+                None if answer.is_denied => _ = seen.without_login.insert(position),
+                _ => {}
+            }
+        }
+        for (login, positions) in by_login.into_values() {
+            let credentials = self.repeat(&login).await?;
+            for position in positions {
+                let probe = &expected.all[position].probe;
+                match self.ask_with(credentials.as_ref(), probe).await? {
+                    Some(answer) => {
+                        seen.marks.extend(&answer.marks);
+                        seen.answers[position] = answer;
+                    }
+                    None => _ = seen.failed_logins.insert(position),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the login of a probe can be repeated at the running instance.
+    pub(super) async fn can_log_in(&mut self, probe: &Probe) -> Result<bool, Setback> {
+        let Some(login) = self.login_of(probe) else { return Ok(false) };
+        let credentials = self.repeat(&login).await?;
+        Ok(self.ask_with(credentials.as_ref(), probe).await?.is_some())
+    }
+
+    fn login_of(&mut self, probe: &Probe) -> Option<Rc<Login>> {
+        let find = || Login::find(self.log, self.first..probe.source.entry, &probe.request);
+        self.logins.entry(identity(&probe.request)).or_insert_with(|| find().map(Rc::new)).clone()
+    }
+
+    /// Returns `None` if the login fails.
+    async fn repeat(&mut self, login: &Login) -> Result<Option<NewCredentials>, Setback> {
+        let mut credentials = NewCredentials::default();
+        for step in &login.steps {
+            let request = credentials.apply(&step.exchange.request);
+            // With the probes' seed, all sessions would get the same id.
+            let response = self.stage.ask(request.into(), step.entry.next()).await?;
+            if !credentials.learn(step, &response) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(credentials))
+    }
+
+    /// Returns `None` unless these credentials give the probe access.
+    async fn ask_with(
+        &mut self,
+        credentials: Option<&NewCredentials>,
+        probe: &Probe,
+    ) -> Result<Option<Answer>, Setback> {
+        let Some(credentials) = credentials else { return Ok(None) };
+        let request = credentials.apply(&probe.request).into();
+        // The first answer may greet the user, or fill a cache.
+        self.ask(&request).await?;
+        let answer = self.ask(&request).await?;
+        Ok(if answer.is_denied { None } else { Some(answer) })
+    }
+}

@@ -1,0 +1,197 @@
+//! Runs the sealed instances of a rehearsal.
+
+use super::{
+    marks::is_write,
+    probes::LoggedCalls,
+    stage::{Origin, Replayed, Setback, Side, Stage},
+};
+use crate::{
+    CallHistory, CallRules, DiskMargin, PAUSE_MAX, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
+    call::instance::SLOW_TIMEOUT_FACTOR,
+    program::{Notice, Program, ProgramError, sandbox::stop::Stopped, states::ScratchFiles},
+    status::{first_instance::ReplayLessons, state_loss::StateLoss},
+    switching::saving::try_stop,
+};
+use quorate_ledger::Disk;
+use quorate_proof::sha256;
+use quorate_types::{Call, Digest, Exchange, Index, Request, Response, UnixMillis};
+use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
+
+pub(super) const NO_ROOM: &str = "the disk lacks room for a copy of the data";
+
+/// How often a 503 is repeated.
+const RETRY_PERIOD: Duration = Duration::from_millis(250);
+
+impl<D: Disk> LoggedCalls for CallHistory<D> {
+    fn call(&self, entry: Index) -> Option<Exchange> {
+        let (_call, exchange) = self.call_at(entry, &self.item(entry).ok()?).ok()??;
+        Some(exchange)
+    }
+}
+
+pub(super) struct Scratch<'a, D> {
+    pub(super) history: &'a CallHistory<D>,
+    pub(super) rules: &'a CallRules,
+    pub(super) disk: &'a DiskMargin,
+    pub(super) files: ScratchFiles,
+    /// The entries since the last state, and the time of the last one.
+    pub(super) entries: Range<u64>,
+    pub(super) time: UnixMillis,
+    pub(super) old: Digest,
+    pub(super) new: Digest,
+    pub(super) is_new_version: bool,
+    pub(super) lessons: ReplayLessons,
+    pub(super) running: Option<Running>,
+}
+
+pub(super) struct Running {
+    program: Program,
+    client: ServiceInstance,
+    /// When a replica would give up this start.
+    deadline: Instant,
+}
+
+fn doubt(reason: impl ToString) -> Setback {
+    Setback::Doubt(reason.to_string())
+}
+
+fn not_running() -> Setback {
+    doubt("no instance runs")
+}
+
+impl<D> Scratch<'_, D> {
+    pub(super) async fn stop(&mut self) {
+        if let Some(mut running) = self.running.take() {
+            running.client.disconnect();
+            running.program.stop().await;
+        }
+    }
+
+    fn version(&self, side: Side) -> Digest {
+        match side {
+            Side::Old => self.old,
+            Side::New => self.new,
+        }
+    }
+}
+
+/// Decides whether a program is to blame for a start or a call that has failed.
+fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> Setback {
+    let is_refused = |notice: &Notice| matches!(notice, Notice::OutsideCall(_) | Notice::SealedOut);
+    if program.plan().notices.all().iter().any(is_refused) {
+        return doubt(format!("the program may need a server, and a rehearsal has none: {error}"));
+    }
+    match error {
+        ProgramError::Ended { .. } => Setback::Failure(error.to_string()),
+        ProgramError::NotListening { .. } | ProgramError::NotReady { .. }
+            if is_timeout_evidence =>
+        {
+            Setback::Failure(error.to_string())
+        }
+        _ => doubt(error),
+    }
+}
+
+impl<D: Disk> Stage for Scratch<'_, D> {
+    fn has_calls(&self) -> bool {
+        self.entries.clone().any(|entry| self.history.call(Index(entry)).is_some())
+    }
+
+    async fn start(&mut self, origin: Origin) -> Result<(), Setback> {
+        self.stop().await;
+        let plan = match origin {
+            Origin::LastState => self.files.plan_of_last(),
+            Origin::Saved(side) => self.files.plan_of_saved(self.version(side)),
+            Origin::Empty(side) => self.files.plan_of_empty(self.version(side)),
+        };
+        let mut plan = plan.ok_or_else(|| doubt("a version is missing"))?;
+        if !self.disk.has_room_for(ScratchFiles::bytes_of(&plan)) {
+            return Err(doubt(NO_ROOM));
+        }
+        let deadline = Instant::now() + plan.start_timeout;
+        // The live instance competes with it.
+        plan.start_timeout *= 2;
+        let mut program = Program::new(plan);
+        let started = program.restart().await;
+        // The running version has started in time before, so then only the machine is slow.
+        let endpoint = started.map_err(|error| blame(&error, self.is_new_version, &program))?;
+        let client = ServiceInstance::new(endpoint, self.rules.clone());
+        self.running = Some(Running { program, client, deadline });
+        sleep(self.lessons.wait).await;
+        Ok(())
+    }
+
+    async fn replay(&mut self, replayed: Replayed) -> Result<(), Setback> {
+        let Running { program, client, .. } = self.running.as_mut().ok_or_else(not_running)?;
+        let lessons = &mut self.lessons;
+        for entry in self.entries.clone().map(Index) {
+            let item = self.history.item(entry).map_err(doubt)?;
+            let Some((call, logged)) = self.history.call_at(entry, &item).map_err(doubt)? else {
+                continue;
+            };
+            let is_left_out = replayed == Replayed::Reads && is_write(&call.request);
+            if is_left_out || lessons.skipped.contains(&entry) {
+                continue;
+            }
+            if let Some(pause) = lessons.pause_before(&call) {
+                sleep(pause).await;
+            }
+            client.announce(program, &call).await;
+            let answer = client.call_scaled(&call, REPLAY_TIMEOUT_FACTOR).await;
+            let answer = answer.map_err(|error| doubt(format!("at entry {entry}, {error}")))?;
+            lessons.pacing.note_answer(&call, Instant::now());
+            if replayed == Replayed::All
+                && !lessons.matches(&self.history.rules, (entry, &logged), answer)
+            {
+                // The program may finish its writes after their responses.
+                lessons.pacing.note_difference(entry);
+                lessons.pause_limit = lessons.pause_limit.max(PAUSE_MAX / 10);
+                return Err(doubt(format!("a replay answers entry {entry} differently")));
+            }
+        }
+        Ok(())
+    }
+
+    async fn save(&mut self) -> Result<(), Setback> {
+        // The probes are calls too, but the real switch would drop these files.
+        if !self.has_calls() {
+            self.stop().await;
+            return Ok(());
+        }
+        let Running { mut program, client, .. } = self.running.take().ok_or_else(not_running)?;
+        // A server may wait for its open connections before it exits.
+        drop(client);
+        match try_stop(&mut program, self.old, self.time).await {
+            Ok(()) => self.files.keep().map_err(doubt),
+            Err((Stopped::Lost, _text)) => Err(doubt("the machine has killed a process")),
+            Err((_stopped, text)) => Err(Setback::Failure(text)),
+        }
+    }
+
+    async fn ask(&mut self, request: Arc<Request>, seed: Index) -> Result<Response, Setback> {
+        let Running { program, client, .. } = self.running.as_mut().ok_or_else(not_running)?;
+        let index = Index(self.entries.end);
+        let seed = sha256(format!("quorate-rehearsal {seed}").as_bytes());
+        let call = Call { index, time: self.time, seed, request };
+        client.announce(program, &call).await;
+        let error = match client.call_scaled(&call, SLOW_TIMEOUT_FACTOR).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        let reason = format!("at {} {}, {error}", call.request.method, call.request.path);
+        Err(match StateLoss::of_call(index, error, Some(&mut *program)).await {
+            StateLoss::Program(exit) => blame(&exit, false, program),
+            _ => doubt(reason),
+        })
+    }
+
+    async fn wait_for_start(&mut self) -> bool {
+        let has_time =
+            self.running.as_ref().is_some_and(|running| Instant::now() < running.deadline);
+        if has_time {
+            sleep(RETRY_PERIOD).await;
+        }
+        has_time
+    }
+}

@@ -1,0 +1,322 @@
+//! The order of a rehearsal's instances, and the rules by which it judges them.
+//!
+//! An instance replays the log, gets the probes twice, saves, and starts as the new version.
+//!
+//! | | same version | new version |
+//! |---|---|---|
+//! | marks | lost if any is in no answer | lost if all of one field are, and it has three |
+//! | a stable answer has changed | lost if the last state gives it without the replay | lost if the new version gives it without data, and the old one needed data for its own |
+//!
+//! What the old version loses in a restart too is judged by the left column. Further instances
+//! start only to decide such a case. If one of them fails, its case counts as no loss.
+
+use super::{
+    comparison::{Answer, Expectation, Expectations, Observation, has_shrunk},
+    marks::is_write,
+    observer::Observer,
+    probes::{Evidence, LoggedCalls, Probe, Sample},
+    routes::DiscardedRoutes,
+    stage::{Origin, Replayed, Setback, Side, Stage},
+    verdict::{Fault, FaultKind, Pass, Verdict},
+};
+use std::ops::Range;
+
+/// How often the replay begins, if it differs or a probe disturbs the instance.
+const ATTEMPTS_MAX: usize = 3;
+
+const TOO_MANY_REQUESTS: u16 = 429;
+
+const UNWRITTEN: &str = "answers as if clients had not written to it";
+
+/// What is rehearsed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Change {
+    pub(super) is_new_version: bool,
+    /// Then a token may end because its key has changed.
+    pub(super) has_new_variables: bool,
+    pub(super) discarded: DiscardedRoutes,
+    /// What an earlier rehearsal has found.
+    pub(super) earlier: Evidence,
+    /// Why the log cannot be replayed, if that is known.
+    pub(super) obstacle: Option<String>,
+}
+
+/// Rehearses a switch after these entries.
+pub(super) async fn rehearse(
+    stage: &mut impl Stage,
+    (log, entries): (&impl LoggedCalls, Range<u64>),
+    change: &Change,
+) -> Verdict {
+    let sample = match change.obstacle {
+        None => Sample::take(log, entries.clone(), &change.discarded, &change.earlier),
+        Some(_) => Sample::default(),
+    };
+    let observer = Observer::new(stage, (log, entries), sample.marks, &change.discarded);
+    let mut script = Script { observer, change, expected: Expectations::default() };
+    let prepared = match &change.obstacle {
+        None => script.expect(sample.probes).await,
+        Some(obstacle) => Err(obstacle.clone()),
+    };
+    match prepared {
+        Ok(()) => script.switch().await.map_or_else(|verdict| verdict, Verdict::Passed),
+        Err(reason) if change.is_new_version => script.check_start(reason).await,
+        Err(reason) => Verdict::Untested(reason),
+    }
+}
+
+fn verdict_of(setback: Setback, kind: FaultKind) -> Verdict {
+    match setback {
+        Setback::Doubt(reason) => Verdict::Untested(reason),
+        Setback::Failure(text) => Verdict::Failed(Fault::of_program(kind, text)),
+    }
+}
+
+struct Script<'a, S, L> {
+    observer: Observer<'a, S, L>,
+    change: &'a Change,
+    expected: Expectations,
+}
+
+impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
+    /// Brings an instance to the log's end, and finds out what the probes show there.
+    async fn expect(&mut self, mut probes: Vec<Probe>) -> Result<(), String> {
+        let mut reason = String::new();
+        for _attempt in 0..ATTEMPTS_MAX {
+            self.observer.stage.start(Origin::LastState).await.map_err(Setback::into_reason)?;
+            if let Err(setback) = self.observer.stage.replay(Replayed::All).await {
+                reason = setback.into_reason();
+                continue;
+            }
+            reason = match self.find_steady_passes(&probes).await {
+                Ok(Some(expectations)) => {
+                    self.expected.all = expectations;
+                    return Ok(());
+                }
+                Ok(None) => {
+                    let reason = "the probes themselves delete data".to_owned();
+                    if !probes.iter().any(|probe| is_write(&probe.request)) {
+                        return Err(reason);
+                    }
+                    probes.retain(|probe| !is_write(&probe.request));
+                    reason
+                }
+                Err((position, setback)) => {
+                    probes.remove(position);
+                    setback.into_reason()
+                }
+            };
+        }
+        Err(reason)
+    }
+
+    /// Returns `None` if marks keep vanishing. A message that is shown once costs only a pass.
+    async fn find_steady_passes(
+        &mut self,
+        probes: &[Probe],
+    ) -> Result<Option<Vec<Expectation>>, (usize, Setback)> {
+        let mut first = self.pass(probes).await?;
+        for _further in 0..2 {
+            let second = self.pass(probes).await?;
+            if !has_shrunk(&first, &second) {
+                let passes = probes.iter().zip(first.iter().zip(&second));
+                let expected = passes.filter_map(|(probe, (a, b))| Expectation::of(probe, a, b));
+                return Ok(Some(expected.collect()));
+            }
+            first = second;
+        }
+        Ok(None)
+    }
+
+    /// Fails with the position of a probe that got no answer.
+    async fn pass(&mut self, probes: &[Probe]) -> Result<Vec<Answer>, (usize, Setback)> {
+        let mut answers = Vec::new();
+        for (position, probe) in probes.iter().enumerate() {
+            let answer = self.observer.ask(&probe.request).await;
+            answers.push(answer.map_err(|setback| (position, setback))?);
+        }
+        Ok(answers)
+    }
+
+    /// Without a replay, the data cannot be checked. A new version must still start.
+    async fn check_start(&mut self, reason: String) -> Verdict {
+        let stage = &mut *self.observer.stage;
+        // The new version may need what the old one creates at its start.
+        if stage.has_calls()
+            && (stage.start(Origin::LastState).await.is_err() || stage.save().await.is_err())
+        {
+            return Verdict::Untested(reason);
+        }
+        match stage.start(Origin::Saved(Side::New)).await {
+            Ok(()) => Verdict::Untested(format!("the new version starts, but {reason}")),
+            Err(setback) => verdict_of(setback, FaultKind::NotStarting),
+        }
+    }
+
+    async fn switch(&mut self) -> Result<Pass, Verdict> {
+        let saved = self.observer.stage.save().await;
+        saved.map_err(|setback| verdict_of(setback, FaultKind::NotSaved))?;
+        let after = self.observer.observe(Origin::Saved(Side::New), &self.expected).await;
+        let after = after.map_err(|setback| verdict_of(setback, FaultKind::NotStarting))?;
+        if let Some(position) = after.unavailable {
+            return Err(self.judge_unavailable(position).await);
+        }
+        self.check_access(&after).await?;
+        let mut notes = Vec::new();
+        if self.change.is_new_version {
+            notes.extend(self.check_new_version(&after).await.map_err(Verdict::Failed)?);
+        } else {
+            self.check_same_version(&after).await.map_err(Verdict::Failed)?;
+        }
+        let has_marks = |position: &&usize| !self.expected.all[**position].answer.marks.is_empty();
+        if let count @ 1.. = self.expected.dropped.iter().filter(has_marks).count() {
+            notes.push(format!("{count} could not be repeated, for lack of a login or a quota"));
+        }
+        let requests = self.expected.showing(&after.marks).len();
+        Ok(Pass { requests, notes, covers_evidence: self.covers(&self.change.earlier) })
+    }
+
+    fn covers(&self, earlier: &Evidence) -> bool {
+        if !earlier.marks.is_empty() {
+            let expected = self.expected.marks();
+            return earlier.marks.iter().any(|(word, _mark)| expected.contains(word));
+        }
+        let is_earlier = |expected: &Expectation| earlier.probes.contains(&expected.probe.source);
+        earlier.probes.is_empty()
+            || self.expected.counted().any(|(_position, expected)| is_earlier(expected))
+    }
+
+    async fn observe(&mut self, origin: Origin) -> Option<Observation> {
+        self.observer.observe(origin, &self.expected).await.ok()
+    }
+
+    async fn judge_unavailable(&mut self, position: usize) -> Verdict {
+        let mut kind = FaultKind::Unavailable;
+        if self.change.is_new_version
+            && let Some(restarted) = self.observe(Origin::Saved(Side::Old)).await
+            && restarted.unavailable.is_none()
+        {
+            kind = FaultKind::NotStarting;
+        }
+        let fault = Fault::of_probes(&self.expected, &[position], "keeps answering 503");
+        Verdict::Failed(Fault::of_program(kind, fault.text))
+    }
+
+    /// Fails if users are locked out. Drops the probes that lack access for another reason.
+    async fn check_access(&mut self, after: &Observation) -> Result<(), Verdict> {
+        let mut locked_out = Vec::new();
+        if self.change.has_new_variables {
+            self.expected.dropped.extend(&after.without_login);
+        } else {
+            locked_out.extend(&after.without_login);
+        }
+        let is_limited = |position: &usize| after.answers[*position].status == TOO_MANY_REQUESTS;
+        self.expected.dropped.extend((0..after.answers.len()).filter(is_limited));
+        // A registration or a one-time code cannot be repeated even without a switch.
+        let has_control = !after.failed_logins.is_empty()
+            && self.observer.stage.start(Origin::LastState).await.is_ok()
+            && self.observer.stage.replay(Replayed::All).await.is_ok();
+        for position in &after.failed_logins {
+            let probe = &self.expected.all[*position].probe;
+            if !has_control || self.observer.can_log_in(probe).await != Ok(true) {
+                self.expected.dropped.insert(*position);
+            } else if after.answers[*position].is_denied {
+                locked_out.push(*position);
+            }
+        }
+        if locked_out.is_empty() {
+            return Ok(());
+        }
+        let what = "refuses a user who had access, and who cannot log in again";
+        Err(Verdict::Failed(Fault::of_probes(&self.expected, &locked_out, what)))
+    }
+
+    async fn check_same_version(&mut self, after: &Observation) -> Result<(), Fault> {
+        let missing = self.expected.missing(after);
+        if !missing.is_empty() {
+            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &missing));
+        }
+        let reverted = self.find_reverted(after).await;
+        self.check_none(&reverted)
+    }
+
+    /// Returns a note if a few marks are missing.
+    async fn check_new_version(&mut self, after: &Observation) -> Result<Option<String>, Fault> {
+        let missing = self.expected.missing(after);
+        let mut lost = self.expected.of_lost_fields(&self.observer.marks, &missing);
+        let mut changed = self.expected.changed(after);
+        let mut restarted = None;
+        if lost.is_empty() && !(missing.is_empty() && changed.is_empty()) {
+            restarted = self.observe(Origin::Saved(Side::Old)).await;
+            restarted.take_if(|restarted| restarted.unavailable.is_some());
+        }
+        if let Some(restarted) = &restarted {
+            lost = &missing - &restarted.marks;
+        }
+        if !lost.is_empty() {
+            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &lost));
+        }
+        let mut reverted = Vec::new();
+        if let Some(restarted) = &restarted {
+            reverted = self.find_reverted(restarted).await;
+            let mut by_both = reverted.clone();
+            by_both.retain(|position| after.answers[*position] == restarted.answers[*position]);
+            self.check_none(&by_both)?;
+        }
+        self.keep_given_by(Origin::Empty(Side::New), after, &mut changed).await;
+        if !changed.is_empty()
+            && let Some(empty) = self.observe(Origin::Empty(Side::Old)).await
+        {
+            // Only these two starts have the same time and seed.
+            let needs_data = |position: &usize| match &restarted {
+                Some(restarted) if !reverted.contains(position) => {
+                    restarted.answers[*position] != empty.answers[*position]
+                }
+                _ => self.expected.all[*position].answer != empty.answers[*position],
+            };
+            changed.retain(needs_data);
+            self.check_none(&changed)?;
+        }
+        let note = || Fault::of_marks(&self.expected, &self.observer.marks, &missing).text;
+        Ok((!missing.is_empty()).then(note))
+    }
+
+    /// Returns the probes that the same version answers as its last state does.
+    async fn find_reverted(&mut self, restarted: &Observation) -> Vec<usize> {
+        let mut changed = self.expected.changed(restarted);
+        self.keep_given_by(Origin::LastState, restarted, &mut changed).await;
+        if changed.is_empty() {
+            return changed;
+        }
+        // An answer that reads alone bring about comes from a cache, and holds no client's data.
+        let after_reads = async {
+            self.observer.stage.start(Origin::LastState).await?;
+            self.observer.stage.replay(Replayed::Reads).await?;
+            self.observer.observe_running(&self.expected).await
+        };
+        let Ok(after_reads) = after_reads.await else { return Vec::new() };
+        changed.retain(|position| {
+            after_reads.answers[*position] != self.expected.all[*position].answer
+        });
+        changed
+    }
+
+    /// Keeps the positions at which an instance from this origin answers as `seen` did.
+    async fn keep_given_by(&mut self, origin: Origin, seen: &Observation, kept: &mut Vec<usize>) {
+        if kept.is_empty() {
+            return;
+        }
+        match self.observe(origin).await {
+            Some(other) => {
+                kept.retain(|position| other.answers[*position] == seen.answers[*position])
+            }
+            None => kept.clear(),
+        }
+    }
+
+    fn check_none(&self, unwritten: &[usize]) -> Result<(), Fault> {
+        if unwritten.is_empty() {
+            return Ok(());
+        }
+        Err(Fault::of_probes(&self.expected, unwritten, UNWRITTEN))
+    }
+}

@@ -1,0 +1,253 @@
+//! Losses that a rehearsal must find, and harmless changes that it must let pass.
+
+use super::program::{Fake, Instance, Version};
+use crate::rehearsal::{
+    routes::DiscardedRoutes,
+    script::Change,
+    stage::Setback,
+    verdict::{Fault, FaultKind, Pass, Verdict},
+};
+
+const ORDERS: [&str; 4] =
+    ["POST /orders oolong", "POST /orders sencha", "POST /orders matcha", "GET /orders"];
+
+fn list(rows: &mut String, line: &str, body: &str) -> (u16, String) {
+    if line.starts_with("POST") {
+        *rows += &format!("{body};");
+        return (201, String::new());
+    }
+    (200, rows.clone())
+}
+
+const IN_FILE: Version = |shop, line, body| list(shop.files.at("orders"), line, body);
+const IN_MEMORY: Version = |shop, line, body| list(shop.memory.at("orders"), line, body);
+
+#[track_caller]
+fn fault(verdict: Verdict) -> Fault {
+    let Verdict::Failed(fault) = verdict else { panic!("{verdict:?}") };
+    fault
+}
+
+#[track_caller]
+fn pass(verdict: Verdict) -> Pass {
+    let Verdict::Passed(pass) = verdict else { panic!("{verdict:?}") };
+    pass
+}
+
+#[tokio::test]
+async fn rows_in_a_file_pass_with_two_starts_and_rows_in_memory_are_named() {
+    let mut fake = Fake::after(IN_FILE, &ORDERS);
+    assert_eq!((pass(fake.checkpoint().await).requests, fake.starts), (1, 2));
+    let mut fake = Fake::after(IN_MEMORY, &ORDERS);
+    let Fault { text, routes, .. } = fault(fake.checkpoint().await);
+    assert_eq!(text, "GET /orders no longer shows what entries 0, 1 and 1 more wrote");
+    assert_eq!(routes, ["/orders"]);
+    let change = Change { discarded: DiscardedRoutes::among(&routes), ..Change::default() };
+    assert_eq!(pass(fake.rehearse(&change).await).requests, 0);
+}
+
+#[tokio::test]
+async fn only_a_sample_that_has_the_lost_marks_covers_a_hold() {
+    let earlier = fault(Fake::after(IN_MEMORY, &ORDERS).checkpoint().await).evidence;
+    let change = Change { earlier, ..Change::default() };
+    assert!(pass(Fake::after(IN_FILE, &ORDERS).rehearse(&change).await).covers_evidence);
+    let others = ["POST /orders rooibos"];
+    assert!(!pass(Fake::after(IN_FILE, &others).rehearse(&change).await).covers_evidence);
+}
+
+/// Shows only how many bytes were written.
+fn count(rows: &mut String, line: &str, body: &str) -> (u16, String) {
+    let (status, rows) = list(rows, line, body);
+    (status, rows.len().to_string())
+}
+
+#[tokio::test]
+async fn a_number_that_goes_back_is_lost() {
+    let in_memory: Version = |shop, line, body| count(shop.memory.at("n"), line, body);
+    let in_file: Version = |shop, line, body| count(shop.files.at("n"), line, body);
+    let in_other_file: Version = |shop, line, body| count(shop.files.at("m"), line, body);
+    for verdict in [
+        Fake::after(in_memory, &ORDERS).checkpoint().await,
+        Fake::after(in_memory, &ORDERS).deploy(in_memory).await,
+        Fake::after(in_file, &ORDERS).deploy(in_other_file).await,
+    ] {
+        assert_eq!(fault(verdict).text, "GET /orders answers as if clients had not written to it");
+    }
+    pass(Fake::after(in_file, &ORDERS).deploy(in_file).await);
+}
+
+#[tokio::test]
+async fn a_value_of_each_start_a_cache_and_a_counter_are_no_loss() {
+    let shop: Version = |shop, line, body| match line {
+        "GET /token" => (200, shop.started.to_string()),
+        "GET /cached" if shop.memory.at("page").is_empty() => {
+            *shop.memory.at("page") = format!("made at {}", shop.now);
+            (200, shop.memory.at("page").clone())
+        }
+        "GET /cached" => (200, shop.memory.at("page").clone()),
+        "GET /hits" => {
+            shop.memory.at("hits").push('.');
+            (200, shop.memory.at("hits").clone())
+        }
+        _ => IN_FILE(shop, line, body),
+    };
+    let lines = [&ORDERS[..], &["GET /token", "GET /cached", "GET /hits"]].concat();
+    pass(Fake::after(shop, &lines).checkpoint().await);
+    pass(Fake::after(shop, &lines).deploy(shop).await);
+}
+
+#[tokio::test]
+async fn a_new_version_may_change_its_page_and_show_less_but_not_another_file() {
+    let shorter: Version = |shop, line, body| {
+        let (status, rows) = IN_FILE(shop, line, body);
+        (status, format!("<h1>Teas</h1>{}", rows.split(';').next().unwrap()))
+    };
+    let notes = pass(Fake::after(IN_FILE, &ORDERS).deploy(shorter).await).notes;
+    assert_eq!(notes, ["GET /orders no longer shows what entries 1 and 2 wrote"]);
+    let other: Version = |shop, line, body| list(shop.files.at("store"), line, body);
+    for lines in [&ORDERS[..], &ORDERS[2..]] {
+        assert_eq!(fault(Fake::after(IN_FILE, lines).deploy(other).await).routes, ["/orders"]);
+    }
+}
+
+#[tokio::test]
+async fn what_both_versions_lose_counts_and_a_version_that_finds_it_again_passes() {
+    // It saves a draft, and never reads that.
+    let old: Version = |shop, line, body| {
+        if body == "matcha" {
+            *shop.files.at("draft") = body.to_owned();
+            return IN_MEMORY(shop, line, body);
+        }
+        let (status, rows) = IN_FILE(shop, line, body);
+        (status, rows + shop.memory.at("orders"))
+    };
+    let fixed: Version = |shop, line, body| {
+        let (status, rows) = IN_FILE(shop, line, body);
+        (status, rows + shop.files.at("draft"))
+    };
+    let text = fault(Fake::after(old, &ORDERS).deploy(IN_FILE).await).text;
+    assert_eq!(text, "GET /orders no longer shows what entry 2 wrote");
+    pass(Fake::after(old, &ORDERS).deploy(fixed).await);
+}
+
+#[tokio::test]
+async fn a_post_that_reads_is_a_probe_and_one_that_deletes_raises_no_alarm() {
+    let rpc: Version = |shop, line, body| match body {
+        _ if line != "POST /orders" => (405, String::new()),
+        "list" => IN_MEMORY(shop, "GET", ""),
+        _ => IN_MEMORY(shop, line, body),
+    };
+    let lines = [&ORDERS[..3], &["POST /orders list"]].concat();
+    assert!(fault(Fake::after(rpc, &lines).checkpoint().await).text.starts_with("POST /orders"));
+
+    let queue: Version = |shop, line, body| {
+        if !["POST /next", "GET /take"].contains(&line) {
+            return IN_FILE(shop, line, body);
+        }
+        let rows = shop.files.at("orders");
+        let length = rows.find(';').map_or(0, |end| end + 1);
+        (200, rows.drain(..length).collect())
+    };
+    let writes = Vec::from_iter((0..20).map(|number| format!("POST /orders item{number}")));
+    for (next, is_tested) in [("POST /next", true), ("GET /take", false)] {
+        let lines = Vec::from_iter(writes.iter().map(String::as_str).chain([next, "GET /orders"]));
+        match Fake::after(queue, &lines).checkpoint().await {
+            Verdict::Passed(pass) => assert!(is_tested && pass.requests > 0),
+            verdict => assert!(!is_tested && matches!(verdict, Verdict::Untested(_))),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_probe_without_an_answer_is_left_out() {
+    let shop: Version = |shop, line, body| match line {
+        "GET /poll" if shop.now > ORDERS.len() => (0, String::new()),
+        "GET /poll" => (200, String::new()),
+        _ => IN_MEMORY(shop, line, body),
+    };
+    let lines = [&ORDERS[..], &["GET /poll"]].concat();
+    assert_eq!(fault(Fake::after(shop, &lines).checkpoint().await).routes, ["/orders"]);
+}
+
+#[tokio::test]
+async fn a_failed_save_or_start_is_evidence_unless_the_machine_may_be_its_cause() {
+    let mut fake = Fake::after(IN_FILE, &ORDERS);
+    fake.restart = Err(Setback::Failure("no module".into()));
+    assert_eq!(fault(fake.deploy(IN_FILE).await).kind, FaultKind::NotStarting);
+    let obstacle = Some("the replay is too long".to_owned());
+    let change = Change { is_new_version: true, obstacle, ..Change::default() };
+    assert_eq!(fault(fake.rehearse(&change).await).kind, FaultKind::NotStarting);
+    fake.restart = Err(Setback::Doubt("no room".into()));
+    assert_eq!(fake.checkpoint().await, Verdict::Untested("no room".into()));
+    fake.save = Err(Setback::Failure("exit code 1".into()));
+    assert_eq!(fault(fake.checkpoint().await).kind, FaultKind::NotSaved);
+}
+
+fn is_loading(shop: &mut Instance, waits: usize) -> bool {
+    shop.started > 0 && shop.memory.at("waits").len() < waits
+}
+
+#[tokio::test]
+async fn a_503_is_repeated_while_the_program_may_still_start() {
+    let slow: Version = |shop, line, body| {
+        if is_loading(shop, 5) { (503, String::new()) } else { IN_FILE(shop, line, body) }
+    };
+    let locked: Version = |shop, line, body| {
+        if is_loading(shop, 500) { (503, String::new()) } else { IN_FILE(shop, line, body) }
+    };
+    assert_eq!(pass(Fake::after(slow, &ORDERS).checkpoint().await).requests, 1);
+    assert_eq!(fault(Fake::after(locked, &ORDERS).checkpoint().await).kind, FaultKind::Unavailable);
+    for (old, kind) in [(locked, FaultKind::Unavailable), (IN_FILE, FaultKind::NotStarting)] {
+        assert_eq!(fault(Fake::after(old, &ORDERS).deploy(locked).await).kind, kind);
+    }
+}
+
+/// Keeps its sessions in memory, and its users in a file.
+fn members(shop: &mut Instance, line: &str, body: &str) -> (u16, String) {
+    let is_known = shop.files.at("users") == body;
+    match line {
+        "POST /register" if is_known => return (409, String::new()),
+        "POST /login" if !is_known => return (401, String::new()),
+        "POST /register" | "POST /login" => {
+            *shop.files.at("users") = body.to_owned();
+            shop.cookie = format!("sid={}", shop.now);
+            *shop.memory.at("sessions") += &shop.cookie;
+            return (200, String::new());
+        }
+        _ => {}
+    }
+    if shop.cookie.is_empty() || !shop.memory.at("sessions").contains(&shop.cookie) {
+        (401, String::new())
+    } else if line.ends_with("/cart") {
+        IN_MEMORY(shop, line, body)
+    } else {
+        IN_FILE(shop, line, body)
+    }
+}
+
+const SIGN_UP: [&str; 2] = [r#"POST /register {"pass":"x"}"#, r#"POST /login {"pass":"x"}"#];
+
+#[tokio::test]
+async fn a_lost_session_is_no_loss_but_its_cart_and_its_user_are() {
+    let lines = [&SIGN_UP[..], &ORDERS].concat();
+    let Pass { requests, notes, .. } = pass(Fake::after(members, &lines).checkpoint().await);
+    assert!(requests == 1 && notes.is_empty(), "{notes:?}");
+
+    let with_cart = [&lines[..], &["POST /cart rooibos"]].concat();
+    let text = fault(Fake::after(members, &with_cart).checkpoint().await).text;
+    assert_eq!(text, "GET /cart no longer shows what entry 6 wrote");
+
+    let without_users: Version = |shop, line, body| {
+        shop.files.at("users").clear();
+        members(shop, line, body)
+    };
+    let text = fault(Fake::after(members, &lines).deploy(without_users).await).text;
+    assert!(text.ends_with("cannot log in again"), "{text}");
+}
+
+#[tokio::test]
+async fn a_login_that_can_never_be_repeated_leaves_its_probes_out() {
+    let lines = [&SIGN_UP[..1], &ORDERS].concat();
+    let Pass { requests, notes, .. } = pass(Fake::after(members, &lines).checkpoint().await);
+    assert!(requests == 0 && notes[0].contains("for lack of a login"), "{notes:?}");
+}
