@@ -71,6 +71,7 @@ pub use layer2::{
 pub use reads::read_host::{READ_ROUTE_WRITES, ReadHost};
 pub use restore::{
     AnswerCallback, HostParts,
+    checkpoint_rule::CheckpointVote,
     history::CallHistory,
     replay_program::ReplayProgram,
     reset::ResetMethod,
@@ -84,5 +85,6 @@ pub use status::{
     pacing::PAUSE_MAX,
     state_loss::DEPLOY_MISSING,
     switch_time::SwitchTime,
+    vote_status::{CHECKPOINT_HELD, ERASURE_NEEDS_CHECKPOINT},
 };
 pub use worker::Host;

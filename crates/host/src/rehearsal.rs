@@ -8,6 +8,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `hold` | stores why a replica withholds its vote for a checkpoint |
 //! | `rehearser` | runs one rehearsal at a time, within limits of time, room and memory |
 //! | `scratch` | runs its sealed instances |
 //! | `script` | decides which instances start, and judges them |
@@ -22,6 +23,7 @@
 
 mod comparison;
 mod credentials;
+mod hold;
 mod logins;
 mod marks;
 mod observer;
@@ -39,6 +41,7 @@ mod verdict;
 mod words;
 
 pub use comparison::is_denial;
+pub use hold::Hold;
 pub use marks::is_write;
 pub use rehearser::{RehearsalParts, Rehearser};
 pub use routes::DiscardedRoutes;

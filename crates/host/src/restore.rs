@@ -1,6 +1,7 @@
 //! Calls the instance, and restores it when its [`InstanceTracker`] says so: first by a reset or a
 //! snapshot, and then by replaying every later request of the log in order.
 
+pub(super) mod checkpoint_rule;
 mod crashing_requests;
 mod fetch_wait;
 pub(super) mod history;
@@ -24,6 +25,7 @@ use crate::{
         state_loss::StateLoss,
     },
 };
+use checkpoint_rule::Electorate;
 use crashing_requests::CrashingRequests;
 use fetch_wait::FetchWait;
 use history::CallHistory;
@@ -109,9 +111,17 @@ impl<D: Disk> Restorer<D> {
             Some(ResetMethod::Program(plan)) => Some(ProgramPlan::clone(plan)),
             _ => None,
         };
+        let members =
+            Electorate { first: Some(review.policy.clone()), later: review.epochs.clone() };
         let review = ReplayReview::new(review, plan.as_ref(), history.end(), Arc::clone(&metrics));
         let program = plan.map(|plan| {
-            OwnProgram::new(plan, layer2.is_some(), parts.read_routes, Arc::clone(&metrics))
+            OwnProgram::new(
+                plan,
+                members,
+                layer2.is_some(),
+                parts.read_routes,
+                Arc::clone(&metrics),
+            )
         });
         let harmless = if layer2.is_some() { HarmlessReads::None } else { HarmlessReads::All };
         let mut restorer = Self {

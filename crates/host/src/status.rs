@@ -9,3 +9,4 @@ pub(super) mod pacing;
 mod progress;
 pub(super) mod state_loss;
 pub(super) mod switch_time;
+pub(crate) mod vote_status;

@@ -8,6 +8,7 @@
 //! | `members`, `policies` | follow proposals to change members; serve the policies of all groups |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
 //! | `deploy` | stores a new version of the service's program, and submits its acceptance |
+//! | `checkpoints` | rehearses checkpoints of that program, and votes for them |
 //! | `acceptance` | submits an operator's acceptance of a replay difference |
 //! | `base_server` | serves the sequencers of layer 2 over their links |
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
@@ -21,6 +22,7 @@ pub(crate) mod acceptance;
 pub(crate) mod aggregates;
 pub(crate) mod backend;
 pub(crate) mod base_server;
+pub(crate) mod checkpoints;
 pub(crate) mod current;
 pub(crate) mod deploy;
 mod members;

@@ -603,9 +603,22 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          instance of an external service replays the log from its beginning. `quorate archive` \
          still writes them to files. A program that keeps all its state in files can use \
          checkpoints instead (`deploy --checkpoint-entries`). With `log.erase_after_days` it needs \
-         one after each overdue request (`deploy --again`). If no later checkpoint is the same at \
-         enough replicas, their files differ, for example by times, ids or ports that were not \
-         agreed.";
+         one after each overdue request (`erase-needs-checkpoint`). If no later checkpoint is the \
+         same at enough replicas, their files differ, for example by times, ids or ports that were \
+         not agreed.";
+    "checkpoint-held":
+        "This replica has rehearsed the next checkpoint on a copy of the data, and the program \
+         then no longer showed what clients wrote, did not save, or did not start. So it does not \
+         vote, and without a quorum's votes there is no checkpoint. The program keeps serving, but \
+         the log grows, and nothing is erased. `quorate status --config FILE` names the request. \
+         If the data may go, list its route under `discard` in [copy], and restart the replica. \
+         Otherwise copy the data out through the service, and deploy a version that saves it. The \
+         hold also ends if two later rehearsals show that data.";
+    "erase-needs-checkpoint":
+        "Half of `log.erase_after_days` has passed for a request, and only a later checkpoint lets \
+         the replica erase it. From edition 4 on, replicas then vote for one, which needs more \
+         than f members with that setting, and a quorum without a hold. Before edition 4, a quorum \
+         of operators runs `quorate deploy --again`.";
     "checkpoint-slow":
         "Requests waited more than 10 s while the program saved, its files were kept, and it \
          started again. Unless the file system clones files, each changed file is read in that \

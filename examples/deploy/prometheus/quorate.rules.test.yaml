@@ -199,6 +199,27 @@ tests:
             exp_annotations:
               summary: "r0 has other program files than its peers; see `quorate explain checkpoints-differ`"
 
+  - name: a held checkpoint alerts, and so does an erasure that needs one
+    interval: 1m
+    input_series:
+      - {series: 'quorate_checkpoint_held{job="quorate",instance="r0"}', values: 1x40}
+      - {series: 'quorate_checkpoint_held{job="quorate",instance="r1"}', values: 1x2 0x38}
+      - {series: 'quorate_erase_needs_checkpoint{job="quorate",instance="r0"}', values: 1x40}
+      - {series: 'quorate_erase_needs_checkpoint{job="quorate",instance="r1"}', values: 1x9 0x31}
+    alert_rule_test:
+      - alertname: QuorateCheckpointHeld
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, severity: ticket}
+            exp_annotations:
+              summary: "r0 holds a checkpoint back, so its log grows; see `quorate explain checkpoint-held`"
+      - alertname: QuorateErasureNeedsCheckpoint
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, severity: ticket}
+            exp_annotations:
+              summary: "r0 will miss an erasure; see `quorate explain erase-needs-checkpoint`"
+
   - name: changed system files alert at once, and until the next checkpoint
     interval: 1m
     input_series:

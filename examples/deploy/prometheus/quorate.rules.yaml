@@ -133,6 +133,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has other program files than its peers; see `quorate explain checkpoints-differ`"
 
+      - alert: QuorateCheckpointHeld
+        expr: quorate_checkpoint_held == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} holds a checkpoint back, so its log grows; see `quorate explain checkpoint-held`"
+
+      - alert: QuorateErasureNeedsCheckpoint
+        expr: quorate_erase_needs_checkpoint == 1
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} will miss an erasure; see `quorate explain erase-needs-checkpoint`"
+
       # It does not wait, because the next checkpoint resets the gauge.
       - alert: QuorateSystemFilesChanged
         expr: quorate_system_files_changed > 0

@@ -12,7 +12,7 @@ use crate::{Console, Failure, arguments::parse_instance_url, files::load_config_
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config, MembershipConfig, PROGRAM_SERVICE};
 use quorate_host::{
-    CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher,
+    CallRules, CheckpointVote, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher,
     program::states::OpenState,
 };
 use quorate_proof::{ChainRules, Entry, PolicyChain, Successor};
@@ -275,6 +275,11 @@ impl FreshInstance {
             // The version takes over at its record, which a later slot executes.
             Some(layer2) => layer2.scan(entry.index, exchange),
             None => self.decided = deploy::decided(self.rules.chain, exchange).or(self.decided),
+        }
+        if let Some(owned) = &mut self.owned
+            && let Some(vote) = CheckpointVote::in_exchange(self.rules.chain, exchange)
+        {
+            owned.program.count_vote(vote, self.policies.covering(entry.index.next().0));
         }
         if self.ended.is_some() || !was_called(self.rules.chain, exchange) {
             self.layer2.iter_mut().for_each(|layer2| layer2.observe(exchange));

@@ -1,6 +1,7 @@
 //! `quorate deploy`, which installs a new version of the replicas' program.
 
 mod accepting;
+mod checkpoints;
 mod images;
 mod late_programs;
 mod migrations;
@@ -271,8 +272,12 @@ fn an_audit_restarts_the_program_at_each_checkpoint() {
     else {
         return;
     };
-    let secrets: Vec<_> = (0..12).map(|_| fixture.count(0).exits(0).stdout).collect();
-    assert_ne!(secrets[0], secrets[11], "each start draws its own secret");
+    let mut secrets = std::collections::BTreeSet::new();
+    // Each start draws its own secret.
+    wait_for("two checkpoints", || {
+        secrets.insert(fixture.count(0).exits(0).stdout);
+        secrets.len() == 3
+    });
     let audit = "audit --output json --policy cluster/policy.txt --config cluster/r0/quorate.toml";
     let audit: Vec<_> = audit.split(' ').chain(["cluster/r0/data"]).collect();
     assert_eq!(fixture.user.run(&audit).exits(0).json()["re_executed"], true);

@@ -80,6 +80,10 @@ pub struct InstanceTable {
     /// --checkpoint-entries` overrides it, except with layer 2. There it counts positions in
     /// layer 2's order.
     pub checkpoint_entries: Option<u64>,
+    /// The routes whose data a checkpoint may lose, each with the paths below it. With `/`, the
+    /// replica votes for checkpoints without a [rehearsal](rehearsals.md).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub discard: Vec<String>,
     /// Extra paths that the [sandbox](sandbox.md) lets the program read or connect to. Replicas'
     /// keys and data stay closed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -149,6 +153,7 @@ impl Default for InstanceTable {
             ready_output: None,
             start_wait_ms: None,
             checkpoint_entries: None,
+            discard: Vec::new(),
             open: Vec::new(),
             allow: Vec::new(),
             call_timeout_ms: 2_000,
@@ -267,8 +272,8 @@ pub(super) fn instance_plan(
                 "must be `program` with `log.erase_after_days`, which needs checkpoints",
             );
         }
-        if !table.open.is_empty() || !table.allow.is_empty() {
-            return refuse("must be `program` if [copy] has `open` or `allow`");
+        if !table.open.is_empty() || !table.allow.is_empty() || !table.discard.is_empty() {
+            return refuse("must be `program` if [copy] has `open`, `allow` or `discard`");
         }
         if table.readiness() != Readiness::default() {
             return refuse("must be `program` if [copy] has `ready_output` or `start_wait_ms`");
@@ -325,6 +330,9 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
             quorate_host::route::check(route)
         };
         checked.map_err(|reason| invalid("copy.read_routes", route, reason))?;
+    }
+    if let Some(route) = table.discard.iter().find(|route| !route.starts_with('/')) {
+        return Err(invalid("copy.discard", route, "a route begins with a slash"));
     }
     let mechanisms = rules.mechanisms.clone().unwrap_or_default();
     let command = rules.with(mechanisms, table.replace.clone()).join(&command);

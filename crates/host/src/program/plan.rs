@@ -69,12 +69,6 @@ pub struct ProgramPlan {
 }
 
 impl ProgramPlan {
-    /// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
-    pub(crate) fn has_checkpoint(&self, interval: Option<u64>, since: Index, next: Index) -> bool {
-        let Some(interval @ 1..) = interval else { return false };
-        next.0 / interval > since.0 / interval || next > since && self.restarts_at(next)
-    }
-
     /// Whether a split or a recovery is known to restart the program before this entry.
     pub(crate) fn restarts_at(&self, next: Index) -> bool {
         self.agreed.as_ref().is_some_and(|agreed| agreed.epochs.restarts_at(next))

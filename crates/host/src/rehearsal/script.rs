@@ -167,8 +167,9 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         } else {
             self.check_same_version(&after).await.map_err(Verdict::Failed)?;
         }
-        let has_marks = |position: &&usize| !self.expected.all[**position].answer.marks.is_empty();
-        if let count @ 1.. = self.expected.dropped.iter().filter(has_marks).count() {
+        let is_unchecked =
+            |position: &&usize| !self.expected.all[**position].answer.marks.is_subset(&after.marks);
+        if let count @ 1.. = self.expected.dropped.iter().filter(is_unchecked).count() {
             notes.push(format!("{count} could not be repeated, for lack of a login or a quota"));
         }
         let requests = self.expected.showing(&after.marks).len();

@@ -115,7 +115,8 @@ mod tests {
         #[test]
         fn a_form_gives_back_what_was_encoded(name in "[a-z&= ]{1,8}", text in r"\PC{1,20}") {
             let mut form = url::form_urlencoded::Serializer::new(String::new());
-            prop_assert_eq!(read(FORM, &form.append_pair(&name, &text).finish()), format!("{name}={text}"));
+            let body = form.append_pair(&name, &text).finish();
+            prop_assert_eq!(read(FORM, &body), format!("{name}={text}"));
         }
 
         #[test]

@@ -5,7 +5,7 @@
 //! replaces a broken version could never be ordered. The program has had no call since its start
 //! point, so it has the right state whenever it does start.
 
-use super::{history::CallHistory, version_schedule::VersionSchedule};
+use super::{checkpoint_rule::Electorate, history::CallHistory, version_schedule::VersionSchedule};
 use crate::{
     call::instance::ServiceInstance,
     layer2::Unbatcher,
@@ -75,12 +75,13 @@ struct Outage {
 impl OwnProgram {
     pub(crate) fn new(
         plan: ProgramPlan,
+        members: Electorate,
         has_layer2: bool,
         read_routes: Vec<String>,
         metrics: Arc<InstanceMetrics>,
     ) -> Self {
         Self {
-            schedule: VersionSchedule::new(plan.clone()),
+            schedule: VersionSchedule::new(plan.clone(), members),
             served: ServedFiles::of(&plan.home),
             process: Program::new(plan),
             has_layer2,

@@ -1,5 +1,6 @@
 //! Runs a program with checkpoints for a tool, without a replica.
 
+use super::checkpoint_rule::{CheckpointRule, CheckpointVote};
 use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
     program::{
@@ -11,6 +12,7 @@ use crate::{
     switching::saving::SaveAttempts,
 };
 use quorate_client::Endpoint;
+use quorate_proof::Policy;
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{collections::BTreeMap, path::PathBuf};
@@ -21,6 +23,7 @@ pub struct ReplayProgram {
     plan: ProgramPlan,
     states: KeptStates,
     start: StartPoint,
+    checkpoints: CheckpointRule,
     /// `None` before the first start, and after a checkpoint.
     process: Option<Program>,
     /// The version that runs after the next checkpoint.
@@ -53,8 +56,22 @@ impl ReplayProgram {
     }
 
     fn at(start: StartPoint, plan: ProgramPlan) -> Self {
-        let (states, sources) = (KeptStates::beside(&plan.home), [None, None]);
-        Self { start, plan, states, process: None, deployed: None, sources, refusal: None }
+        Self {
+            checkpoints: CheckpointRule::at(&start, &plan),
+            states: KeptStates::beside(&plan.home),
+            start,
+            plan,
+            process: None,
+            deployed: None,
+            sources: [None, None],
+            refusal: None,
+        }
+    }
+
+    fn move_to_newest_state(&mut self) -> Result<(), InstanceProblem> {
+        self.start = self.states.start_point(&self.plan).map_err(problem)?;
+        self.checkpoints = CheckpointRule::at(&self.start, &self.plan);
+        Ok(())
     }
 
     /// Takes every version from an audited store, and begins with `version`. With a `state`, which
@@ -70,7 +87,10 @@ impl ReplayProgram {
         program.deploy(version)?;
         if let Some(state) = state {
             program.states.install(state).map_err(problem)?;
-            program.start = program.states.start_point(&program.plan).map_err(problem)?;
+            program.move_to_newest_state()?;
+        } else {
+            // The version has only just been copied.
+            program.checkpoints = CheckpointRule::at(&program.start, &program.plan);
         }
         Ok(program)
     }
@@ -92,7 +112,9 @@ impl ReplayProgram {
     ) -> Result<(), InstanceProblem> {
         self.sources = [Some(ProgramVersions::beside(&replica.home)), audited];
         self.plan.readiness = replica.readiness.clone();
-        self.deploy(self.start.version)
+        self.deploy(self.start.version)?;
+        self.checkpoints = CheckpointRule::at(&self.start, &self.plan);
+        Ok(())
     }
 
     /// Continues from a later state. After an error, the program must execute nothing more.
@@ -104,8 +126,7 @@ impl ReplayProgram {
         if let Some(last) = self.states.last_switch() {
             self.deploy(last.running)?;
         }
-        self.start = self.states.start_point(&self.plan).map_err(problem)?;
-        Ok(())
+        self.move_to_newest_state()
     }
 
     /// Lets a version take over at the next checkpoint.
@@ -150,9 +171,12 @@ impl ReplayProgram {
 
     /// Whether a replica without layer 2 takes a checkpoint if a slot ends before this entry.
     pub fn has_checkpoint(&self, next: Index) -> bool {
-        let interval =
-            self.states.versions().interval_of(&self.start.version, self.plan.checkpoint_entries);
-        self.plan.has_checkpoint(interval, self.start.next, next)
+        self.checkpoints.is_due(&self.plan, next)
+    }
+
+    /// Counts a vote for a checkpoint, which was logged under this policy.
+    pub fn count_vote(&mut self, vote: CheckpointVote, policy: &Policy) {
+        self.checkpoints.count(vote, policy);
     }
 
     /// Stops the program and keeps its files, as a replica does before the entry `next`.
@@ -173,8 +197,7 @@ impl ReplayProgram {
         let version = self.deployed.take().unwrap_or(version);
         let state = NextState { next, time, version, layer: position.map(KeptLayer::at) };
         self.states.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;
-        self.start = self.states.start_point(&self.plan).map_err(problem)?;
-        Ok(())
+        self.move_to_newest_state()
     }
 
     /// Returns the folder of the last checkpoint.
@@ -186,7 +209,7 @@ impl ReplayProgram {
     /// of each of its entries.
     pub fn pack_and_unpack(&mut self) -> Result<BTreeMap<PathBuf, Digest>, InstanceProblem> {
         let hashes = self.states.repack().map_err(problem)?;
-        self.start = self.states.start_point(&self.plan).map_err(problem)?;
+        self.move_to_newest_state()?;
         Ok(hashes)
     }
 }

@@ -5,15 +5,17 @@
 //! starts with them. So all replicas execute each request with the same version, and a restored
 //! instance starts with the newest version.
 //!
-//! A program that keeps its state only in files also has checkpoints. After its version's number of
-//! entries, at the end of that slot, it switches to its own version. It also does so where a split
-//! or a recovery begins an epoch.
+//! A program that keeps its state only in files also has checkpoints, at which it switches to its
+//! own version. [`CheckpointRule`] says where.
 //!
 //! With a layer 2, sequencers have promised answers beyond the end of the log. So the layer decides
 //! on both kinds of switch, by position. A decided version joins its forced queue, and the program
 //! switches at the end of the slot in which the layer reaches a switch.
 
-use super::history::CallHistory;
+use super::{
+    checkpoint_rule::{CheckpointRule, CheckpointVote, Electorate},
+    history::CallHistory,
+};
 use crate::{
     DiskMargin,
     agreed::AgreedValues,
@@ -44,8 +46,8 @@ pub(crate) struct VersionSchedule {
     states: KeptStates,
     /// The point from which the instance was started.
     start: Option<StartPoint>,
-    /// The entries between that version's checkpoints. While it is missing, none is taken.
-    interval: Option<u64>,
+    checkpoints: CheckpointRule,
+    members: Electorate,
     /// Whether replicas announce their states under that version.
     announces: bool,
     /// Every entry before this one has been scanned.
@@ -72,7 +74,7 @@ struct DueSwitch {
 }
 
 impl VersionSchedule {
-    pub(crate) fn new(plan: ProgramPlan) -> Self {
+    pub(crate) fn new(plan: ProgramPlan, members: Electorate) -> Self {
         let states = KeptStates::beside(&plan.home);
         states.remove_unfinished();
         Self {
@@ -80,7 +82,8 @@ impl VersionSchedule {
             checks: FileChecks::new(states.clone()),
             states,
             start: None,
-            interval: None,
+            checkpoints: CheckpointRule::NONE,
+            members,
             announces: false,
             scanned: FIRST_INDEX,
             decided: None,
@@ -113,7 +116,7 @@ impl VersionSchedule {
     }
 
     pub(crate) fn announced_interval(&self) -> Option<u64> {
-        if self.announces { self.interval } else { None }
+        if self.announces { self.checkpoints.interval() } else { None }
     }
 
     /// Returns the first entry that has not been scanned.
@@ -137,8 +140,7 @@ impl VersionSchedule {
 
     /// Returns whether a checkpoint is due at the end of the slot that reaches this position.
     fn is_checkpoint(&self, at: Index) -> bool {
-        let since = self.start.as_ref().map_or(FIRST_INDEX, |start| start.next);
-        self.plan.has_checkpoint(self.interval, since, at)
+        self.checkpoints.is_due(&self.plan, at)
     }
 
     /// Returns whether a switch that is known or follows from the interval comes before an entry.
@@ -194,6 +196,11 @@ impl VersionSchedule {
         self.epoch_end = item.entry.starts_with("quorate-policy/").then(time);
         let decided = item.exchange.as_ref().and_then(|it| deploy::decided(chain, it));
         self.decided = decided.or(self.decided);
+        if let Some(exchange) = &item.exchange
+            && let Some(vote) = CheckpointVote::in_exchange(chain, exchange)
+        {
+            self.checkpoints.count_at(entry, vote, &self.members);
+        }
         if item.opening.is_some() {
             let same = self.version().filter(|_| self.is_checkpoint(self.scanned));
             let version = self.decided.take().or(same);
@@ -249,8 +256,7 @@ impl VersionSchedule {
         }
         self.scanned = start.next;
         self.is_restarted = self.plan.restarts_at(start.next);
-        self.interval =
-            self.states.versions().interval_of(&start.version, self.plan.checkpoint_entries);
+        self.checkpoints = CheckpointRule::at(&start, &self.plan);
         self.announces = self.states.announces_states(self.plan.checkpoint_entries);
         if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.
@@ -275,7 +281,7 @@ impl VersionSchedule {
             self.scan_ahead(history)?;
         }
         // If the version has arrived meanwhile, the scan may have passed one of its checkpoints.
-        match (self.interval, self.version()) {
+        match (self.checkpoints.interval(), self.version()) {
             (None, Some(version)) => Err(StateLoss::MissingVersion(version)),
             _ => Ok(()),
         }
@@ -307,8 +313,7 @@ impl VersionSchedule {
         let (states, plan) = (self.states.clone(), self.plan.clone());
         let start = self.start.insert(run_blocking(move || states.start_point(&plan)).await?);
         self.is_restarted = self.plan.restarts_at(start.next);
-        self.interval =
-            self.states.versions().interval_of(&start.version, self.plan.checkpoint_entries);
+        self.checkpoints = CheckpointRule::at(start, &self.plan);
         if start.next != self.scanned {
             return Err(StateLoss::Superseded);
         }
@@ -348,10 +353,10 @@ mod tests {
         let start = Some(fixture.states.start_point(&plan).unwrap());
         VersionSchedule {
             start,
-            interval: Some(interval),
+            checkpoints: CheckpointRule::of(FIRST_INDEX, Some(interval), false),
             scanned: Index(10),
             epoch_end: Some(UnixMillis(5)),
-            ..VersionSchedule::new(plan)
+            ..VersionSchedule::new(plan, Electorate::default())
         }
     }
 

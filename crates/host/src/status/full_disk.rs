@@ -62,6 +62,10 @@ impl DiskMargin {
         check_rest(self.free_and_margin().0, MARGIN_MIN)
     }
 
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.free_and_margin().0.bytes
+    }
+
     /// Whether twice the margin stays free if something else takes this many bytes.
     pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
         let (free, margin) = self.free_and_margin();

@@ -5,6 +5,7 @@ use super::{
     first_instance::FirstInstance,
     progress::ReplayProgress,
     state_loss::{REPLAY_DIFFERS, StateLoss},
+    vote_status::VoteStatus,
 };
 use crate::{CheckpointStatus, DiskMargin, SwitchTime, program::states::StrandedFiles};
 use prometheus_client::metrics::counter::Counter;
@@ -79,6 +80,8 @@ pub struct InstanceMetrics {
     pub switch: SwitchTime,
     /// How its states compare with those of other replicas.
     pub checkpoints: CheckpointStatus,
+    /// Why a checkpoint does not come.
+    pub votes: VoteStatus,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.
@@ -137,6 +140,11 @@ impl InstanceMetrics {
     pub fn is_broken(&self) -> bool {
         let published = locked(&self.published);
         published.findings.is_some() || published.problem.is_some() && published.prevents_serving
+    }
+
+    /// Returns the first entry after the program's last switch, and the version since then.
+    pub fn last_start(&self) -> Option<(Index, Digest)> {
+        self.first.state.borrow().0.as_ref().map(|start| (start.point.next, start.point.version))
     }
 
     /// Returns how long a replay from the last start would take.
@@ -313,6 +321,8 @@ pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Expositio
     metrics.counter("copy_slow_calls_total", help, slow);
     let none = CheckpointStatus::default();
     instance.map_or(&none, |instance| &instance.checkpoints).write_metrics(metrics);
+    let none = VoteStatus::default();
+    instance.map_or(&none, |instance| &instance.votes).write_metrics(metrics);
     let pause = instance.map(|instance| instance.switch.last_pause()).unwrap_or_default();
     let help = "How long the instance paused at its last checkpoint or deployment";
     metrics.gauge("checkpoint_pause_seconds", help, pause.as_secs_f64());

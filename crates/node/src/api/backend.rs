@@ -422,6 +422,7 @@ impl Node {
             rules.warnings.extend(instance.stranded_warning(audience));
             rules.warnings.extend(instance.disk.warning());
             rules.warnings.extend(instance.checkpoints.warning());
+            rules.warnings.extend(instance.votes.warnings(audience, &instance.disk));
             rules
         });
         if let Some((rules, reason)) = rules.as_mut().zip(instance.read_routes_problem()) {

@@ -287,10 +287,8 @@ impl Node {
         serial: u64,
     ) -> Result<(), Refusal> {
         let (replica, signature) = (self.config.me(), Signature([0; 64]));
-        let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
-        acceptance.signature = self
-            .vote_signer
-            .sign(&acceptance_statement(&Domain::of(self.config.policy()), &acceptance));
+        let acceptance =
+            self.sign_acceptance(Acceptance { replica, deployment, version, serial, signature });
         let (data, signed) = (self.config.data(), acceptance.clone());
         let recorded = blocking(move || OwnAcceptance::record(&data, &signed)).await?;
         recorded.map_err(|error| Refusal::new(500, "program-files", error.to_string()))?;
@@ -312,6 +310,11 @@ impl Node {
             _ if self.version_from(deployment).await == Some(version) => Ok(()),
             _ => Err(outdated()),
         }
+    }
+
+    pub(super) fn sign_acceptance(&self, unsigned: Acceptance) -> Acceptance {
+        let statement = acceptance_statement(&Domain::of(self.config.policy()), &unsigned);
+        Acceptance { signature: self.vote_signer.sign(&statement), ..unsigned }
     }
 
     /// Returns the deployments in the replicated state.

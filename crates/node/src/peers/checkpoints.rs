@@ -5,7 +5,10 @@ use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
 use quorate_host::{
     Compared, DEPLOY_MISSING, InstanceState,
-    program::{FilesError, states::KeptStates},
+    program::{
+        FilesError,
+        states::{KeptStates, LastSwitch},
+    },
 };
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
@@ -104,8 +107,11 @@ impl Checkpoints {
     /// Returns the entry from which requests are needed, if a log of this size should have a later
     /// checkpoint. A checkpoint was vouched for at `pruned`, possibly before the last restart.
     pub(crate) fn overdue_since(&self, pruned: u64, size: u64) -> Option<u64> {
-        // Layer 2 counts requests instead of entries.
-        let spacing = if self.has_layer2 { 0 } else { self.interval()? };
+        // Layer 2 counts requests instead of entries, and votes may come late or be held back.
+        let needs_votes =
+            |last: LastSwitch| self.states.versions().needs_checkpoint_votes(&last.running);
+        let is_regular = !self.has_layer2 && !self.states.last_switch().is_some_and(needs_votes);
+        let spacing = if is_regular { self.interval()? } else { 0 };
         let since = locked(&self.vouched).overdue_since(spacing, pruned, size)?;
         // The newest state may not have been compared yet.
         let later = || self.states.offered().iter().filter(|it| it.next.0 > since).count();

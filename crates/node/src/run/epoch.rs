@@ -9,6 +9,7 @@ use crate::{
     api::{
         backend::{Node, NodeParts},
         base_server,
+        checkpoints::vote_for_checkpoints,
         outbox::Deliveries,
         probes::order_probes,
         published::PublishedLog,
@@ -78,6 +79,7 @@ impl RunningEpoch {
             tasks::spawn(epoch.node.clone().follow_proposals());
             tasks::spawn(order_ticks(epoch.node.clone()));
             tasks::spawn(order_probes(epoch.node.clone()));
+            tasks::spawn(vote_for_checkpoints(epoch.node.clone()));
             let Node(parts) = &epoch.node;
             if let Some(deliveries) = parts.deliveries.clone() {
                 tasks::spawn(deliveries.run(epoch.node.clone()));

@@ -30,7 +30,7 @@ const FIXED_FOR_FILES: &str = "the instances' files are equal only with `fixed-a
 const MAY_CHANGE: &str = "use --checkpoint-entries only if each start may draw that value again";
 
 const ENDS_SESSIONS: &str = "its sessions seem to be in memory, so --checkpoint-entries would log \
-    users out; replicas rehearse each checkpoint with a new login, and hold it back if data is lost";
+    users out; replicas rehearse a checkpoint with a new login, and hold it back if data is lost";
 
 /// Whether the answers survive checkpoints, or `None` if the requests cannot tell.
 pub(super) type Verdict = Option<Result<(), InstanceProblem>>;

@@ -166,6 +166,7 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
         );
     }
     all.extend(restart::split_warning(config, halves));
+    all.extend(restart::hold_warning(config, halves));
     let by = halves.first().and_then(|half| half.file().groups.as_ref()?.by.as_ref());
     if by.is_some_and(|by| by.to_ascii_lowercase().starts_with("header:"))
         && !config.file().instance.read_routes.is_empty()

@@ -44,6 +44,8 @@ pub(crate) struct Behaviour {
     pub(crate) dates_all_files: bool,
     /// Whether it cannot make a network namespace.
     pub(crate) shares_network: bool,
+    /// Whether its checkpoints need the votes of a quorum.
+    pub(crate) has_voted_checkpoints: bool,
 }
 
 impl Behaviour {
@@ -81,6 +83,7 @@ impl Behaviour {
             stays_inspectable: is_new,
             dates_all_files: is_new,
             shares_network: is_new,
+            has_voted_checkpoints: is_new,
         }
     }
 }

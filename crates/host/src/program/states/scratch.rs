@@ -69,7 +69,7 @@ impl ScratchFiles {
         files::remove(&saved_beside(&home)).and(files::remove(&home)).and(waited)
     }
 
-    /// Returns how to start as the replica's instance did. The plans are `None` without the version.
+    /// Returns how to start as the replica's instance did. A plan is `None` without its version.
     pub(crate) fn plan_of_last(&self) -> Option<ProgramPlan> {
         self.plan_at(&self.last)
     }

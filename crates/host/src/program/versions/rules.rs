@@ -1,7 +1,7 @@
 //! Decides which rules a deployed version gets.
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
-use crate::program::{FilesError, ImageRules, Mechanism, Preamble};
+use crate::program::{FilesError, ImageRules, Mechanism, Preamble, rules::edition::Behaviour};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 
@@ -23,6 +23,11 @@ impl ProgramVersions {
     /// Returns a version's entries between checkpoints: 0 for none, or `None` if it is missing.
     pub fn interval_of(&self, version: &Digest, configured: Option<u64>) -> Option<u64> {
         Some(self.rules_of(version)?.checkpoint_entries.or(configured).unwrap_or(0))
+    }
+
+    /// Whether a version's checkpoints need a quorum's votes, on a chain without a layer 2.
+    pub fn needs_checkpoint_votes(&self, version: &Digest) -> bool {
+        self.rules_of(version).is_some_and(|rules| Behaviour::of(&rules).has_voted_checkpoints)
     }
 
     /// Like [`Self::add`], but the version inherits the rules of the first one and of those that

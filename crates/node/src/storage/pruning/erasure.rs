@@ -13,7 +13,7 @@ use quorate_replica::{
     reads::{PROBE_PATH, probe},
     signatures::record_of,
 };
-use quorate_types::{Index, Request, Slot, UnixMillis};
+use quorate_types::{Acceptance, Index, Request, Slot, UnixMillis};
 use std::time::Duration;
 
 /// The deadline advances in these steps, because each one adds a seal to the log.
@@ -93,16 +93,19 @@ impl Deadline {
         Ok(Overdue { below: erasable.min(needed.saved), errand, lacks_checkpoint })
     }
 
-    /// Whether these entries hold a request that is no probe.
+    /// Whether these entries hold a request that is neither a probe nor a vote.
     fn has_request(&self, reader: &Reader, first: u64, end: u64) -> Result<bool, LogError> {
         if first >= end {
             return Ok(false);
         }
         for (_, item) in (first..end).zip(reader.items(Index(first))?) {
-            let is_probe = |request: &Request| {
+            // A late vote for a checkpoint must not demand the next one.
+            let is_own = |request: &Request| {
                 *request == Request { path: self.probe_path.clone(), ..probe(request.salt) }
+                    || Acceptance::in_request(request)
+                        .is_some_and(|vote| *request == vote.into_request(request.salt))
             };
-            if item?.exchange.is_some_and(|exchange| !is_probe(&exchange.request)) {
+            if item?.exchange.is_some_and(|exchange| !is_own(&exchange.request)) {
                 return Ok(true);
             }
         }

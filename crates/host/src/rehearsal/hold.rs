@@ -1,0 +1,187 @@
+//! Stores why a replica withholds its vote for a checkpoint.
+//!
+//! A hold must outlast a restart. Otherwise the growing log would make the rehearsal untested, or
+//! push the lost marks out of the sample, and the loss would follow.
+
+use super::{
+    routes::DiscardedRoutes,
+    verdict::{Fault, FaultKind, Verdict},
+};
+use crate::program::quote_for_shell;
+use quorate_system::files::{ignore_not_found, write};
+use quorate_types::Index;
+use serde::{Deserialize, Serialize};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+/// How many rehearsals in a row must show the data again. One may be luck.
+const PASSES_NEEDED: u8 = 2;
+
+/// The most routes, marks and probes that a hold collects from several faults.
+const ROUTES_MAX: usize = 64;
+const MARKS_MAX: usize = 256;
+const PROBES_MAX: usize = 32;
+
+/// A fault that a rehearsal has found, and that has not been seen to end.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Hold {
+    /// The first entry after the last switch. The next switch ends the hold.
+    since: u64,
+    /// The fault.
+    pub fault: Fault,
+    /// The rehearsals since then that have shown its data.
+    #[serde(skip)]
+    passes: u8,
+}
+
+fn path_in(data: &Path) -> PathBuf {
+    data.join("checkpoint-hold")
+}
+
+impl Hold {
+    /// Reads the hold in a data folder, unless the switch before `since` has ended it. A damaged
+    /// file still holds.
+    #[must_use]
+    pub fn read(data: &Path, since: Index) -> Option<Self> {
+        let bytes = match fs::read(path_in(data)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            read => read.unwrap_or_default(),
+        };
+        let hold = serde_json::from_slice(&bytes).unwrap_or_else(|_| {
+            let text = "the program has lost data, but the record of that is damaged".to_owned();
+            Self { since: since.0, fault: Fault::of_program(FaultKind::LostData, text), passes: 0 }
+        });
+        (hold.since >= since.0).then_some(hold)
+    }
+
+    /// Stores a hold durably, or removes the stored one.
+    pub fn store(hold: Option<&Self>, data: &Path) -> io::Result<()> {
+        match hold {
+            Some(hold) => write(&path_in(data), serde_json::to_vec(hold)?),
+            None => ignore_not_found(fs::remove_file(path_in(data))),
+        }
+    }
+
+    /// Returns the hold after a rehearsal. Without one, the replica votes.
+    #[must_use]
+    pub fn after(earlier: Option<Self>, verdict: Verdict, since: Index) -> Option<Self> {
+        match (earlier, verdict) {
+            (None, Verdict::Failed(fault)) => Some(Self { since: since.0, fault, passes: 0 }),
+            (Some(hold), Verdict::Failed(fault)) => {
+                Some(Self { fault: merge(hold.fault, fault), passes: 0, ..hold })
+            }
+            (Some(hold), Verdict::Passed(pass)) if pass.covers_evidence => {
+                let passes = hold.passes + 1;
+                (passes < PASSES_NEEDED).then_some(Self { passes, ..hold })
+            }
+            (earlier, Verdict::Passed(_) | Verdict::Untested(_)) => earlier,
+        }
+    }
+
+    /// Whether the last rehearsal has shown the data, so that the next one may end the hold.
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        self.passes > 0
+    }
+
+    /// Whether the operator has given up all that is lost.
+    #[must_use]
+    pub fn is_discarded(&self, discarded: &DiscardedRoutes) -> bool {
+        self.fault.routes.iter().all(|route| discarded.covers(route))
+    }
+
+    /// Says what happens, and how to go on. It may end with the program's output.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        let Fault { kind, text, routes, .. } = &self.fault;
+        let listed = serde_json::json!(routes);
+        let options = routes.iter().map(|route| format!(" --discard {}", quote_for_shell(route)));
+        match kind {
+            FaultKind::LostData => format!(
+                "after a restart, {text}. Make the program save that, or give it up: set discard = \
+                 {listed} in [copy], or run `quorate deploy --again{}`",
+                String::from_iter(options)
+            ),
+            FaultKind::NotSaved => text.clone(),
+            FaultKind::NotStarting => format!("the program does not start from its files: {text}"),
+            FaultKind::Unavailable => format!(
+                "after a restart, {text}. If it needs an operator's request then, take checkpoints \
+                 with `quorate deploy --again`"
+            ),
+        }
+    }
+}
+
+/// Keeps the evidence of lost data, so that a later, harmless fault cannot displace it.
+fn merge(mut earlier: Fault, later: Fault) -> Fault {
+    fn append<T: PartialEq>(all: &mut Vec<T>, more: Vec<T>, length_max: usize) {
+        for item in more {
+            if all.len() < length_max && !all.contains(&item) {
+                all.push(item);
+            }
+        }
+    }
+    if earlier.kind != FaultKind::LostData {
+        return later;
+    }
+    if later.kind == FaultKind::LostData {
+        earlier.text = later.text;
+        append(&mut earlier.routes, later.routes, ROUTES_MAX);
+        append(&mut earlier.evidence.marks, later.evidence.marks, MARKS_MAX);
+        append(&mut earlier.evidence.probes, later.evidence.probes, PROBES_MAX);
+    }
+    earlier
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rehearsal::Pass;
+
+    const SINCE: Index = Index(40);
+
+    fn lost(route: &str) -> Verdict {
+        let fault = Fault::of_program(FaultKind::LostData, format!("GET {route} is empty"));
+        Verdict::Failed(Fault { routes: vec![route.to_owned()], ..fault })
+    }
+
+    fn after(verdicts: impl IntoIterator<Item = Verdict>) -> Option<Hold> {
+        verdicts.into_iter().fold(None, |hold, verdict| Hold::after(hold, verdict, SINCE))
+    }
+
+    #[test]
+    fn only_two_passes_that_show_the_lost_data_end_a_hold() {
+        let pass = |covers_evidence| Verdict::Passed(Pass { covers_evidence, ..Pass::default() });
+        let untested = || Verdict::Untested("too long".into());
+        assert_eq!(after([untested(), pass(false)]), None);
+        assert!(after([lost("/a"), untested(), pass(false), pass(false), pass(true)]).is_some());
+        assert!(after([lost("/a"), pass(true), lost("/a"), pass(true)]).is_some());
+        assert_eq!(after([lost("/a"), pass(true), pass(true)]), None);
+    }
+
+    #[test]
+    fn every_route_that_was_lost_must_be_discarded() {
+        let not_saved = Verdict::Failed(Fault::of_program(FaultKind::NotSaved, String::new()));
+        let hold = after([lost("/orders"), not_saved, lost("/recent")]).unwrap();
+        assert!(hold.reason().contains(r#"discard = ["/orders","/recent"]"#), "{hold:?}");
+        for (routes, is_discarded) in [("/recent", false), ("/recent /orders", true), ("/", true)] {
+            let routes = Vec::from_iter(routes.split(' ').map(str::to_owned));
+            assert_eq!(hold.is_discarded(&DiscardedRoutes::among(&routes)), is_discarded);
+        }
+    }
+
+    #[test]
+    fn a_hold_outlasts_a_restart_and_damage_but_not_a_switch() {
+        let data = tempfile::tempdir().unwrap();
+        let hold = after([lost("/cart")]);
+        Hold::store(hold.as_ref(), data.path()).unwrap();
+        assert_eq!(Hold::read(data.path(), SINCE), hold);
+        assert_eq!(Hold::read(data.path(), SINCE.next()), None);
+        fs::write(path_in(data.path()), "{").unwrap();
+        assert!(Hold::read(data.path(), SINCE).is_some());
+        Hold::store(None, data.path()).unwrap();
+        assert_eq!(Hold::read(data.path(), SINCE), None);
+    }
+}

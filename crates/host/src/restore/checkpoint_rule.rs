@@ -1,0 +1,223 @@
+//! Decides where a program without a layer 2 has its checkpoints. Replicas and audits share this.
+//!
+//! Up to edition 3, a checkpoint follows each slot that passes a multiple of the interval. From
+//! edition 4 on, the interval only says when a replica rehearses, and a checkpoint needs votes
+//! (rule `checkpoints-by-vote`):
+//!
+//! 1. A vote is an [`Acceptance`] for deployment 0. Its serial is the first entry after the last
+//!    switch, and its version is a hash of that entry. Every release verifies its signature, logs
+//!    it with a 409, and calls no instance.
+//! 2. A vote counts only after the switch that it names, and only in the epoch of its own entry.
+//!    So the count needs no storage.
+//! 3. The checkpoint follows the slot in which the voters become a quorum of that epoch, unless
+//!    that slot decides a deployment.
+//! 4. Votes count only under a version that has an interval.
+//!
+//! So f replicas can neither force a checkpoint nor hold one back. In every edition, a split or a
+//! recovery restarts a program that has an interval.
+
+use crate::{
+    LaterEpochs,
+    program::{ProgramPlan, states::StartPoint, versions::ProgramVersions},
+};
+use quorate_proof::{ChainRules, Policy, sha256};
+use quorate_replica::{deploy, epochs::committee_of, instance::FIRST_INDEX};
+use quorate_types::{Acceptance, Digest, Exchange, Index, ReplicaId, Signature, Tally};
+
+/// What the replicas answer to an acceptance for a deployment that is not open.
+const NOT_OPEN: u16 = 409;
+
+/// A replica's vote for the checkpoint that follows a switch.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct CheckpointVote {
+    /// The voter.
+    pub replica: ReplicaId,
+    /// The first entry after the last switch.
+    pub since: Index,
+}
+
+impl CheckpointVote {
+    /// Returns the acceptance that carries the vote, still without its signature.
+    #[must_use]
+    pub fn acceptance(self) -> Acceptance {
+        let serial = self.since.0;
+        let version = sha256(&[&b"quorate-checkpoint/1"[..], &serial.to_be_bytes()].concat());
+        let signature = Signature([0; 64]);
+        Acceptance { replica: self.replica, deployment: 0, version, serial, signature }
+    }
+
+    /// Reads the vote in a logged exchange. Its signature was verified before it was ordered.
+    #[must_use]
+    pub fn in_exchange(
+        chain: ChainRules,
+        Exchange { request, response }: &Exchange,
+    ) -> Option<Self> {
+        if !deploy::is_deployment(chain, request) || response.status != NOT_OPEN {
+            return None;
+        }
+        let logged = Acceptance::in_request(request)?;
+        let vote = Self { replica: logged.replica, since: Index(logged.serial) };
+        (logged == Acceptance { signature: logged.signature, ..vote.acceptance() }).then_some(vote)
+    }
+}
+
+/// The members of each epoch.
+#[derive(Debug, Default)]
+pub(crate) struct Electorate {
+    pub(crate) first: Option<Policy>,
+    pub(crate) later: LaterEpochs,
+}
+
+/// The rule of the running version, and the votes since its last switch.
+#[derive(Debug)]
+pub(crate) struct CheckpointRule {
+    since: Index,
+    /// It is 0 without checkpoints, and `None` while the version is missing.
+    interval: Option<u64>,
+    needs_votes: bool,
+    /// The voters, and the digest of their epoch's policy.
+    voters: Option<(Digest, Tally)>,
+    has_quorum: bool,
+}
+
+impl CheckpointRule {
+    /// The rule before a version is known.
+    pub(crate) const NONE: Self = Self::of(FIRST_INDEX, None, false);
+
+    pub(crate) const fn of(since: Index, interval: Option<u64>, needs_votes: bool) -> Self {
+        Self { since, interval, needs_votes, voters: None, has_quorum: false }
+    }
+
+    pub(crate) fn at(start: &StartPoint, plan: &ProgramPlan) -> Self {
+        let versions = ProgramVersions::beside(&plan.home);
+        let interval = versions.interval_of(&start.version, plan.checkpoint_entries);
+        Self::of(start.next, interval, versions.needs_checkpoint_votes(&start.version))
+    }
+
+    pub(crate) fn interval(&self) -> Option<u64> {
+        self.interval
+    }
+
+    /// Whether there is a checkpoint if a slot ends before this entry.
+    pub(crate) fn is_due(&self, plan: &ProgramPlan, next: Index) -> bool {
+        let Some(interval @ 1..) = self.interval else { return false };
+        let is_regular = if self.needs_votes {
+            self.has_quorum
+        } else {
+            next.0 / interval > self.since.0 / interval
+        };
+        is_regular || next > self.since && plan.restarts_at(next)
+    }
+
+    /// Counts a vote that was logged under this policy.
+    pub(crate) fn count(&mut self, vote: CheckpointVote, policy: &Policy) {
+        let Some(committee) = committee_of(policy) else { return };
+        if vote.since != self.since {
+            return;
+        }
+        self.voters.take_if(|(epoch, _voters)| *epoch != policy.digest());
+        let (_epoch, voters) =
+            self.voters.get_or_insert_with(|| (policy.digest(), Tally::new(committee)));
+        voters.add(vote.replica);
+        self.has_quorum |= voters.is_quorum();
+    }
+
+    /// Counts the vote in an entry.
+    pub(crate) fn count_at(&mut self, entry: Index, vote: CheckpointVote, members: &Electorate) {
+        let later = members.later.get();
+        let epoch = later.iter().rfind(|epoch| epoch.first <= entry);
+        if let Some(policy) = epoch.map(|epoch| &epoch.policy).or(members.first.as_ref()) {
+            self.count(vote, policy);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LaterEpoch, program::states::tests::Fixture};
+    use quorate_proof::{PolicyTree, Strict};
+    use quorate_types::{Response, Salt};
+
+    const SINCE: Index = Index(7);
+
+    /// Returns the policies of two epochs, and a quorum of the second.
+    fn policies() -> ([Policy; 2], u16) {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../proof/testdata/epochs/split.txt");
+        let tree = PolicyTree::parse(&std::fs::read_to_string(path).unwrap(), &Strict).unwrap();
+        let chain = &tree.chains()[0];
+        let quorum = committee_of(chain.newest()).unwrap().quorum_min();
+        ([chain.first().clone(), chain.newest().clone()], quorum as u16)
+    }
+
+    fn vote(replica: u16, since: Index) -> CheckpointVote {
+        CheckpointVote { replica: ReplicaId(replica), since }
+    }
+
+    #[test]
+    fn only_distinct_members_who_name_the_last_switch_make_a_quorum() {
+        let plan = Fixture::new(&[]).plan;
+        let ([_first, policy], quorum) = policies();
+        let mut rule = CheckpointRule::of(SINCE, Some(10), true);
+        let last = quorum - 1;
+        let others = [vote(0, SINCE), vote(999, SINCE), vote(last, Index(6)), vote(last, Index(8))];
+        for vote in (0..last).map(|replica| vote(replica, SINCE)).chain(others) {
+            rule.count(vote, &policy);
+        }
+        assert!(!rule.is_due(&plan, Index(1_000)));
+        rule.count(vote(last, SINCE), &policy);
+        assert!(rule.is_due(&plan, Index(9)));
+    }
+
+    #[test]
+    fn votes_change_nothing_in_an_older_edition_or_without_an_interval() {
+        let plan = Fixture::new(&[]).plan;
+        let ([_first, policy], quorum) = policies();
+        for (interval, needs_votes) in [(Some(10), false), (Some(0), true), (None, true)] {
+            let mut rule = CheckpointRule::of(SINCE, interval, needs_votes);
+            for replica in 0..quorum {
+                rule.count(vote(replica, SINCE), &policy);
+            }
+            let due = [9, 10].map(|next| rule.is_due(&plan, Index(next)));
+            assert_eq!(due, [false, !needs_votes]);
+        }
+    }
+
+    #[test]
+    fn a_new_epoch_clears_the_count() {
+        let plan = Fixture::new(&[]).plan;
+        let ([first, policy], quorum) = policies();
+        let members = Electorate { first: Some(first), later: LaterEpochs::default() };
+        let epoch = LaterEpoch {
+            first: Index(20),
+            policy,
+            quorum: quorum.into(),
+            new_urls: Vec::new(),
+            secret_dir: "new".into(),
+            restarts: false,
+        };
+        members.later.set([epoch].into());
+        let mut rule = CheckpointRule::of(SINCE, Some(10), true);
+        rule.count_at(Index(19), vote(0, SINCE), &members);
+        for replica in 1..quorum {
+            rule.count_at(Index(20), vote(replica, SINCE), &members);
+        }
+        assert!(!rule.is_due(&plan, Index(30)));
+        rule.count_at(Index(30), vote(0, SINCE), &members);
+        assert!(rule.is_due(&plan, Index(31)));
+    }
+
+    #[test]
+    fn no_other_acceptance_is_a_vote() {
+        let read = |acceptance: Acceptance, status| {
+            let request = acceptance.into_request(Salt([0; 16])).into();
+            let exchange = Exchange { request, response: Response::new(status) };
+            CheckpointVote::in_exchange(ChainRules::NEWEST, &exchange)
+        };
+        let cast = vote(2, SINCE).acceptance();
+        assert_eq!(read(cast.clone(), NOT_OPEN), Some(vote(2, SINCE)));
+        assert_eq!(read(cast.clone(), 400), None);
+        assert_eq!(read(Acceptance { deployment: 1, ..cast.clone() }, NOT_OPEN), None);
+        assert_eq!(read(Acceptance { serial: 8, ..cast }, NOT_OPEN), None);
+    }
+}

@@ -1,0 +1,153 @@
+//! Reads the log since the program's last switch, and says when a replica should vote.
+
+use quorate_host::CheckpointVote;
+use quorate_proof::{ChainRules, Entry};
+use quorate_replica::{deploy, reads::PROBE_PATH, was_called};
+use quorate_types::{Committee, Index, LogItem, ReplicaId, Tally, UnixMillis};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug)]
+pub(super) struct Tail {
+    /// The first entry after the switch.
+    pub(super) since: Index,
+    /// The first entry that has not been read.
+    pub(super) next: Index,
+    vote_entries: u64,
+    has_call: bool,
+    /// Whether a deployment was decided, so that a switch comes anyway.
+    has_decision: bool,
+    /// The time of the first request of a client.
+    pub(super) first_request: Option<UnixMillis>,
+    /// For each member, the newest switch that a vote in this epoch has named.
+    votes: BTreeMap<ReplicaId, Index>,
+}
+
+impl Tail {
+    pub(super) fn new(since: Index) -> Self {
+        Self {
+            since,
+            next: since,
+            vote_entries: 0,
+            has_call: false,
+            has_decision: false,
+            first_request: None,
+            votes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, chain: ChainRules, entry: Index, item: &LogItem) {
+        self.next = entry.next();
+        if item.entry.starts_with("quorate-policy/") {
+            self.votes.clear();
+        }
+        let Some(exchange) = &item.exchange else { return };
+        if let Some(CheckpointVote { replica, since }) =
+            CheckpointVote::in_exchange(chain, exchange)
+        {
+            self.vote_entries += 1;
+            // Anybody can send an old vote again.
+            let newest = self.votes.entry(replica).or_insert(since);
+            *newest = since.max(*newest);
+        }
+        self.has_call |= was_called(chain, exchange);
+        self.has_decision |= deploy::decided(chain, exchange).is_some();
+        if self.first_request.is_none()
+            && !deploy::is_deployment(chain, &exchange.request)
+            && exchange.request.path != PROBE_PATH
+        {
+            self.first_request = Entry::parse(&item.entry).ok().map(|entry| entry.time);
+        }
+    }
+
+    fn voters(&self, since: Index, committee: Committee) -> Tally {
+        let voters = self.votes.iter().filter(|(_replica, named)| **named == since);
+        Tally::of(committee, voters.map(|(replica, _named)| *replica))
+    }
+
+    /// Whether a switch follows without any further vote.
+    pub(super) fn is_decided(&self, committee: Committee) -> bool {
+        self.has_decision || self.voters(self.since, committee).is_quorum()
+    }
+
+    pub(super) fn has_voted(&self, replica: ReplicaId, since: Index) -> bool {
+        self.votes.get(&replica) >= Some(&since)
+    }
+
+    /// Whether the log has passed a multiple of the interval. Votes do not count, or they would
+    /// feed a short interval.
+    pub(super) fn has_passed(&self, interval: u64) -> bool {
+        let end = self.next.0 - self.vote_entries;
+        self.has_call && end / interval > self.since.0 / interval
+    }
+
+    /// Returns the switch after which a correct member wants a checkpoint that lacks votes.
+    pub(super) fn wanted_by_others(&self, committee: Committee) -> Option<Index> {
+        let is_backed = |since: &Index| self.voters(*since, committee).has_one_correct();
+        let newest = self.votes.values().copied().filter(is_backed).max()?;
+        (newest >= self.since && !self.voters(newest, committee).is_quorum()).then_some(newest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_replica::reads::probe;
+    use quorate_types::{Exchange, FaultModel, Request, Response, Salt};
+
+    const SINCE: Index = Index(15);
+
+    fn committee() -> Committee {
+        Committee::new(4, FaultModel::Bft).unwrap()
+    }
+
+    /// `c` is a call, `e` ends an epoch, and `2@15` is the vote of replica 2 for that switch.
+    fn tail(entries: &str) -> Tail {
+        let mut tail = Tail::new(SINCE);
+        for word in entries.split(' ') {
+            let (request, status) = match word.split_once('@') {
+                Some((replica, since)) => {
+                    let replica = ReplicaId(replica.parse().unwrap());
+                    let vote = CheckpointVote { replica, since: Index(since.parse().unwrap()) };
+                    (vote.acceptance().into_request(Salt([0; 16])), 409)
+                }
+                None => (Request { path: "/".into(), ..probe(Salt([0; 16])) }, 200),
+            };
+            let exchange = Exchange { request: request.into(), response: Response::new(status) };
+            let item = match word {
+                "e" => LogItem { entry: "quorate-policy/1".into(), exchange: None, opening: None },
+                _ => LogItem { entry: String::new(), exchange: Some(exchange), opening: None },
+            };
+            tail.add(ChainRules::NEWEST, tail.next, &item);
+        }
+        tail
+    }
+
+    #[test]
+    fn an_interval_passes_only_with_a_call_and_not_by_votes() {
+        assert!(tail("c c c c c").has_passed(10));
+        assert!(!tail("c c c c 3@1 3@1 3@15").has_passed(10));
+        assert!(!tail("e e e e e").has_passed(10));
+    }
+
+    #[test]
+    fn one_member_makes_nobody_rehearse_or_follow() {
+        for (entries, wanted) in [
+            ("3@15 3@15 3@99", None),
+            ("3@15 2@15", Some(15)),
+            ("3@15 2@15 2@1", Some(15)),
+            ("3@15 e 2@15", None),
+            ("3@15 2@15 1@15", None),
+            ("3@15 2@15 1@15 3@40 1@40", Some(40)),
+            ("3@1 2@1", None),
+        ] {
+            assert_eq!(tail(entries).wanted_by_others(committee()), wanted.map(Index), "{entries}");
+        }
+    }
+
+    #[test]
+    fn a_replica_votes_again_in_a_new_epoch() {
+        assert!(tail("0@15 c").has_voted(ReplicaId(0), SINCE));
+        assert!(!tail("0@15 e").has_voted(ReplicaId(0), SINCE));
+        assert!(tail("0@15 1@15 2@15").is_decided(committee()));
+    }
+}
