@@ -138,18 +138,18 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         self.logins.entry(identity(&probe.request)).or_insert_with(|| find().map(Rc::new)).clone()
     }
 
-    /// Returns `None` if the login fails.
+    /// Returns `None` if the login fails. It may work although a step before it fails, such as the
+    /// registration that issued an older cookie.
     async fn repeat(&mut self, login: &Login) -> Result<Option<NewCredentials>, Setback> {
         let mut credentials = NewCredentials::default();
+        let mut has_worked = false;
         for step in &login.steps {
             let request = credentials.apply(&step.exchange.request);
             // With the probes' seed, all sessions would get the same id.
             let response = self.stage.ask(request.into(), step.entry.next()).await?;
-            if !credentials.learn(step, &response) {
-                return Ok(None);
-            }
+            has_worked = credentials.learn(step, &response);
         }
-        Ok(Some(credentials))
+        Ok(has_worked.then_some(credentials))
     }
 
     /// Returns `None` unless these credentials give the probe access.
