@@ -347,7 +347,9 @@ fn a_request_that_waits_for_a_checkpoint_gets_its_response_also_through_a_router
     let groups = ["--port", &port, "--groups", "2", "--by", "header:x-shop", "--shared", "/*"];
     let program =
         ["--run", &run, "--files", "shop", "--checkpoint-entries", "10", machine::agree()];
-    user.run(&[&["init", "--dir", "cluster"][..], &groups, &program].concat()).exits(0);
+    // Under this edition, the checkpoint comes within the following requests.
+    let init = ["init", "--dir", "cluster", "--edition=3"];
+    user.run(&[&init[..], &groups, &program].concat()).exits(0);
     for name in (0..8).map(|it| format!("cluster/g{}-r{}/quorate.toml", it / 4, it % 4)) {
         let config = fs::read_to_string(user.path(&name)).unwrap();
         user.write(&name, config + "\n[limits]\ncertify_timeout_ms = 5000\n");

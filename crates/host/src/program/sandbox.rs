@@ -26,7 +26,7 @@ mod ending;
 pub(super) mod environment;
 mod filter;
 mod first;
-pub(super) mod guard;
+pub(crate) mod guard;
 mod kernel;
 pub(super) mod launch;
 mod machine;
@@ -175,11 +175,7 @@ impl Sandbox {
             .rules()
             .unpacked_root()
             .map(|root| ProgramVersions::beside(&plan.home).roots().files(root));
-        let mut closed = plan.closed.clone();
-        closed.extend(plan.secret_folders.link_targets(&plan.home)?);
-        if plan.author == Author::Rehearser {
-            closed.extend(seal::machine_sockets()?);
-        }
+        let linked = plan.secret_folders.link_targets(&plan.home)?;
         Ok(Self {
             is_equal: plan.rules().has(Mechanism::Namespaces),
             edition: plan.rules().edition,
@@ -189,7 +185,7 @@ impl Sandbox {
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
             user_temporary: env::temp_dir(),
             root: root.map(access::resolve),
-            closed: closed.iter().map(absolute).collect::<io::Result<_>>()?,
+            closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
             author: plan.author,
             exceptions: plan.exceptions.with_environment()?,
             ..Self::default()
@@ -224,7 +220,11 @@ impl Sandbox {
             let pids = self.kernel.pids && !self.behaviour.is_process_one;
             mounts::prepare(pids, self.maps_user(), further)?;
         }
-        if self.is_sealed() { seal::isolate() } else { Ok(()) }
+        if self.is_sealed() {
+            seal::note_machine_sockets(&self.home)?;
+            seal::isolate()?;
+        }
+        Ok(())
     }
 
     /// Confines this process, which has one thread, and everything that it starts. `line` is the

@@ -53,7 +53,13 @@ impl Hold {
             let text = "the program has lost data, but the record of that is damaged".to_owned();
             Self { since: since.0, fault: Fault::of_program(FaultKind::LostData, text), passes: 0 }
         });
-        (hold.since >= since.0).then_some(hold)
+        hold.applies_after(since).then_some(hold)
+    }
+
+    /// Whether it concerns the checkpoint after the switch before this entry.
+    #[must_use]
+    pub fn applies_after(&self, since: Index) -> bool {
+        self.since >= since.0
     }
 
     /// Stores a hold durably, or removes the stored one.
@@ -76,7 +82,9 @@ impl Hold {
                 let passes = hold.passes + 1;
                 (passes < PASSES_NEEDED).then_some(Self { passes, ..hold })
             }
-            (earlier, Verdict::Passed(_) | Verdict::Untested(_)) => earlier,
+            (earlier, Verdict::Passed(_) | Verdict::Untested(_)) => {
+                earlier.map(|hold| Self { passes: 0, ..hold })
+            }
         }
     }
 
@@ -159,6 +167,8 @@ mod tests {
         assert!(after([lost("/a"), untested(), pass(false), pass(false), pass(true)]).is_some());
         assert!(after([lost("/a"), pass(true), lost("/a"), pass(true)]).is_some());
         assert_eq!(after([lost("/a"), pass(true), pass(true)]), None);
+        // Otherwise the replica would rehearse without a pause.
+        assert!(!after([lost("/a"), pass(true), untested()]).unwrap().is_ending());
     }
 
     #[test]
@@ -178,6 +188,8 @@ mod tests {
         let hold = after([lost("/cart")]);
         Hold::store(hold.as_ref(), data.path()).unwrap();
         assert_eq!(Hold::read(data.path(), SINCE), hold);
+        // A replica whose instance does not start knows no switch.
+        assert!(Hold::read(data.path(), Index(1)).unwrap().applies_after(SINCE));
         assert_eq!(Hold::read(data.path(), SINCE.next()), None);
         fs::write(path_in(data.path()), "{").unwrap();
         assert!(Hold::read(data.path(), SINCE).is_some());

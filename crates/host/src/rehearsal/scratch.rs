@@ -8,7 +8,11 @@ use super::{
 use crate::{
     CallHistory, CallRules, DiskMargin, PAUSE_MAX, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     call::instance::SLOW_TIMEOUT_FACTOR,
-    program::{Notice, Program, ProgramError, sandbox::stop::Stopped, states::ScratchFiles},
+    program::{
+        Notice, Program, ProgramError,
+        sandbox::{guard::NOT_CONFINED, stop::Stopped},
+        states::ScratchFiles,
+    },
     status::{first_instance::ReplayLessons, state_loss::StateLoss},
     switching::saving::try_stop,
 };
@@ -83,7 +87,9 @@ fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> 
         return doubt(format!("the program may need a server, and a rehearsal has none: {error}"));
     }
     match error {
-        ProgramError::Ended { .. } => Setback::Failure(error.to_string()),
+        ProgramError::Ended { output, .. } if !output.contains(NOT_CONFINED) => {
+            Setback::Failure(error.to_string())
+        }
         ProgramError::NotListening { .. } | ProgramError::NotReady { .. }
             if is_timeout_evidence =>
         {

@@ -226,7 +226,7 @@ impl Voter<'_> {
 
     async fn follow_others(&self, round: &mut Round) {
         let Some(since) = round.tail.wanted_by_others(self.node.config.committee()) else { return };
-        let is_held = round.hold.is_some() && since == round.tail.since;
+        let is_held = round.hold.as_ref().is_some_and(|hold| hold.applies_after(since));
         if !is_held && !round.tail.has_voted(self.node.config.me(), since) {
             self.vote(since).await;
         }

@@ -210,7 +210,9 @@ fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() 
     let base = free_ports().to_string();
     let program =
         ["--run", &line, "--files", "app", "--checkpoint-entries", "10", crate::machine::agree()];
-    user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
+    // From edition 4 on, nobody votes for a checkpoint while no instance serves.
+    let init = ["init", "--dir", "cluster", "--port", &base, "--edition=3"];
+    user.run(&[&init[..], &program[..]].concat()).exits(0);
     let dev = Dev::start(&user, &["--dir", "cluster"]);
     let fixture = Fixture { ready: dev.event("ready"), user, line };
     let url = gateway(&fixture.ready, 0);

@@ -76,7 +76,7 @@ fn an_audit_executes_every_version_and_says_where_one_is_missing() {
     };
     fixture.count(0).exits(0);
     assert_eq!(deploy_and_count(&format!("echo 'two {{}}' >form; {}", fixture.line)), "two 2\n");
-    fixture.deploy("exit 3").fails(1, "program-ended");
+    fixture.deploy_with("exit 3", &["--discard=/"]).fails(1, "program-ended");
     deploy_and_count(&fixture.line);
     // Only the third version reads this file, which belongs to the machine.
     fs::create_dir(fixture.user.path("machine")).unwrap();

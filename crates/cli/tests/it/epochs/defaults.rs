@@ -47,7 +47,7 @@ fn init_and_deploy_warn_of_a_version_without_files() {
     for (options, lacks_files) in
         [("--run true", true), ("--run true --files app", false), ("--again", false)]
     {
-        let deploy = members.operate(0, &format!("deploy {options}")).exits(0);
+        let deploy = members.operate(0, &format!("deploy --discard / {options}")).exits(0);
         assert_eq!(warns(&deploy, "program-no-files"), lacks_files, "{deploy:?}");
     }
 }

@@ -134,8 +134,9 @@ fn no_failure_shows_a_secret_on_a_public_page_or_in_a_refusal() {
     cluster.set_mode("unsaved");
     cluster.restart(3);
     cluster.wait_until_in_step();
-    let deploy = cluster.members.operate(0, "deploy --again --output json").exits(0).json();
-    let again = format!("deploy --again {}", deploy["version"].as_str().unwrap());
+    let first = "deploy --again --discard / --output json";
+    let deploy = cluster.members.operate(0, first).exits(0).json();
+    let again = format!("deploy --discard / --again {}", deploy["version"].as_str().unwrap());
     for folder in [1, 2] {
         cluster.members.operate(folder, &again).exits(0);
     }

@@ -8,7 +8,10 @@ mod needs;
 #[cfg(test)]
 mod tests;
 
-use super::{SHARED, Sandbox, seal::is_socket};
+use super::{
+    SHARED, Sandbox,
+    seal::{is_socket, take_machine_sockets},
+};
 use crate::program::{Author, rules::user::USER_FILES, versions::linked};
 use needs::NeededPaths;
 use std::{
@@ -110,7 +113,21 @@ impl AccessList {
         // The machine's list of sockets lacks those that a container has bound in a shared folder.
         let is_closed =
             |path: &Path| is_quorate_file(path) || sandbox.is_sealed() && is_socket(path);
-        named.iter().for_each(|path| find_closed(path, is_closed, &mut found));
+        for path in &named {
+            if !find_closed(path, is_closed, &mut found) && sandbox.is_sealed() {
+                return Err(io::Error::other(format!(
+                    "{path:?} is too large to search for sockets"
+                )));
+            }
+        }
+        if sandbox.is_sealed() {
+            found.extend(take_machine_sockets(&sandbox.home)?.iter().map(resolve));
+            let has_services =
+                |path: &&PathBuf| path.starts_with("/run") || path.starts_with("/var");
+            for path in installed.iter().filter(has_services) {
+                find_closed(path, is_closed, &mut found);
+            }
+        }
         let roots = installed.union(&named);
         let roots = roots.filter(|root| !closed.iter().any(|path| root.starts_with(path)));
         let mut roots: Vec<_> = roots.filter(|root| !is_closed(root)).cloned().collect();
@@ -226,14 +243,18 @@ fn first_link(path: &Path) -> Option<(PathBuf, PathBuf, PathBuf)> {
     None
 }
 
-/// Finds replicas and closed files below a folder, breadth first.
-fn find_closed(folder: &Path, is_closed: impl Fn(&Path) -> bool, found: &mut BTreeSet<PathBuf>) {
+/// Finds replicas and closed files below a folder, breadth first. Returns whether it saw all.
+fn find_closed(
+    folder: &Path,
+    is_closed: impl Fn(&Path) -> bool,
+    found: &mut BTreeSet<PathBuf>,
+) -> bool {
     let (mut folders, mut seen) = (VecDeque::from([folder.to_owned()]), 0);
     while let Some(folder) = folders.pop_front() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             seen += 1;
             if seen > SEARCH_MAX {
-                return;
+                return false;
             }
             let (path, is_folder) = (entry.path(), entry.file_type().is_ok_and(|it| it.is_dir()));
             if is_folder && has_config(&path) || is_closed(&path) {
@@ -243,6 +264,7 @@ fn find_closed(folder: &Path, is_closed: impl Fn(&Path) -> bool, found: &mut BTr
             }
         }
     }
+    true
 }
 
 fn has_config(folder: &Path) -> bool {

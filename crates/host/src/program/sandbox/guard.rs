@@ -45,6 +45,9 @@ const THIS_BINARY: &str = "/proc/self/exe";
 /// The hidden command of the binary that runs [`run_program`].
 pub const GUARD_COMMAND: &str = "run-program";
 
+/// What a guard prints if the program has not even begun.
+pub(crate) const NOT_CONFINED: &str = "the program cannot be confined";
+
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
 
@@ -245,7 +248,7 @@ fn init(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
 }
 
 pub(super) fn sandbox_error(error: io::Error) -> io::Error {
-    io::Error::other(format!("the program cannot be confined: {error}"))
+    io::Error::other(format!("{NOT_CONFINED}: {error}"))
 }
 
 fn run_to_end(command: Command, stop: StopRules) -> io::Result<Stopped> {

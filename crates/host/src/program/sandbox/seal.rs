@@ -13,6 +13,7 @@
 
 use super::mounts::context;
 use crate::{listener::LOOPBACK_DEVICE, program::plan::readiness::AddressSearch};
+use quorate_system::files::ignore_not_found;
 use rustix::{
     net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, sendto, socket},
     thread::{
@@ -25,7 +26,7 @@ use std::{
     convert::Infallible,
     ffi::OsStr,
     fs::{self, File},
-    io,
+    io::{self, Write as _},
     net::{Ipv4Addr, SocketAddr},
     os::{
         fd::AsFd as _,
@@ -41,6 +42,8 @@ use tokio::{
     runtime::Builder,
     time::sleep,
 };
+
+const SOCKETS_FILE: &str = "sockets";
 
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 
@@ -75,9 +78,18 @@ fn raise_loopback() -> io::Result<()> {
     }
 }
 
-/// Returns the paths at which processes of this machine have bound a socket.
-pub(super) fn machine_sockets() -> io::Result<BTreeSet<PathBuf>> {
-    let table = fs::read("/proc/net/unix")?;
+/// Leaves the machine's table of sockets for the process that builds the sandbox, which no longer
+/// sees it. Any user can make it too long for a command line.
+pub(super) fn note_machine_sockets(home: &Path) -> io::Result<()> {
+    let path = home.join(SOCKETS_FILE);
+    ignore_not_found(fs::remove_file(&path))?;
+    File::create_new(path)?.write_all(&fs::read("/proc/net/unix")?)
+}
+
+/// Returns the paths at which processes of this machine had bound a socket by then.
+pub(super) fn take_machine_sockets(home: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let table = fs::read(home.join(SOCKETS_FILE))?;
+    fs::remove_file(home.join(SOCKETS_FILE))?;
     let path_of = |line: &[u8]| {
         let start = line.iter().position(|byte| *byte == b'/')?;
         Some(PathBuf::from(OsStr::from_bytes(&line[start..])))
@@ -154,8 +166,12 @@ mod tests {
     #[test]
     fn sockets_of_both_kinds_are_listed_whatever_their_names() {
         let folder = tempfile::tempdir().unwrap();
-        let [stream, datagrams] = ["a b", "log"].map(|name| folder.path().join(name));
+        let [stream, datagrams] =
+            [b"a b", b"lo\xff"].map(|name| folder.path().join(OsStr::from_bytes(name)));
         let _bound = (UnixListener::bind(&stream).unwrap(), UnixDatagram::bind(&datagrams));
-        assert!(machine_sockets().unwrap().is_superset(&[stream, datagrams].into()));
+        note_machine_sockets(folder.path()).unwrap();
+        assert!(
+            take_machine_sockets(folder.path()).unwrap().is_superset(&[stream, datagrams].into())
+        );
     }
 }
