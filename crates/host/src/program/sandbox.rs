@@ -26,7 +26,7 @@ mod ending;
 pub(super) mod environment;
 mod filter;
 mod first;
-pub(crate) mod guard;
+pub(super) mod guard;
 mod kernel;
 pub(super) mod launch;
 mod machine;
@@ -50,6 +50,7 @@ use super::{
 use access::AccessList;
 pub use access::POSTGRES_SOCKETS;
 use filter::{Fallbacks, UserCalls};
+pub(crate) use guard::NOT_CONFINED;
 pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
 pub use rules::port_range;

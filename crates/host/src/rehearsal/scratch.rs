@@ -10,7 +10,7 @@ use crate::{
     call::instance::SLOW_TIMEOUT_FACTOR,
     program::{
         Notice, Program, ProgramError,
-        sandbox::{guard::NOT_CONFINED, stop::Stopped},
+        sandbox::{NOT_CONFINED, stop::Stopped},
         states::ScratchFiles,
     },
     status::{first_instance::ReplayLessons, state_loss::StateLoss},

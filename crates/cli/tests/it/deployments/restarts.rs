@@ -89,7 +89,9 @@ fn an_audit_executes_every_version_and_says_where_one_is_missing() {
         fixture.user.run(&[&["audit", "--output=json"], &options[..]].concat())
     };
     let version = fixture.status(1).unwrap()["copy"]["version"].take();
-    fs::remove_dir_all(fixture.data(1).join("versions").join(version.as_str().unwrap())).unwrap();
+    // The replica may still write to that folder.
+    let folder = fixture.data(1).join("versions").join(version.as_str().unwrap());
+    fs::rename(folder, fixture.user.path("removed")).unwrap();
     assert_eq!(audit("cluster/r0/data").exits(0).json()["re_executed"], true);
     let partial = audit("cluster/r1/data").exits(0).json();
     assert!(
