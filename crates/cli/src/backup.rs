@@ -4,6 +4,7 @@
 //! Deliberate changes are detected by the audit of the log and the snapshot.
 
 pub(crate) mod capture;
+pub(crate) mod hold;
 pub(crate) mod sequencer;
 pub(crate) mod states;
 

@@ -222,6 +222,9 @@ impl Recover {
         {
             console.warning("tokens-repeat", warning);
         }
+        if let Some(warning) = crate::backup::hold::hold_warning(&self.from) {
+            console.warning(quorate_host::CHECKPOINT_HELD, warning);
+        }
         // A configuration that an earlier run has written stays as it is.
         let line = member.config_file().ok().and_then(|file| file.instance.run);
         let mut rules = plan.rules();

@@ -5,6 +5,7 @@
 //! BACKUP/snapshots/     the newest snapshot, if there is one
 //! BACKUP/versions/      a program's versions, and its newest packed states with their signatures
 //! BACKUP/replay.toml    the settings under which an instance executed the log
+//! BACKUP/checkpoint-held   empty; only if the replica had a hold
 //! BACKUP/policy.txt     the policy of the cluster
 //! BACKUP/manifest.json  the replica, and every file with its SHA-256; written last
 //! ```
@@ -17,7 +18,9 @@ use crate::{
     backup::{
         FORMAT, Manifest,
         capture::capture,
-        failure, list_files,
+        failure,
+        hold::note_hold,
+        list_files,
         sequencer::SequencerManifest,
         states::{BackupStates, StateReport},
     },
@@ -25,7 +28,11 @@ use crate::{
     runtime::block_on,
 };
 use quorate_config::{Config, SequencerConfig};
-use quorate_node::{ReplaySettings, backup::versions_in, changed_settings, sequencer_backup};
+use quorate_node::{
+    ReplaySettings,
+    backup::{states_in, versions_in},
+    changed_settings, sequencer_backup,
+};
 use serde::Serialize;
 use std::{
     fs,
@@ -145,6 +152,7 @@ impl Snapshot {
         }
         states.warn_of_gaps(console);
         ReplaySettings::back_up(config, dir);
+        note_hold(&config.data(), &states_in(&config.data()), dir)?;
         warn_of_outside_paths(dir, console);
         files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);

@@ -213,6 +213,7 @@ fn each_mistake_has_its_code() {
         ("config-value", with("copy.canonical_json", true), "`program` or a URL"),
         ("config-value", with("service", "program"), "command line"),
         ("config-value", with_instance("run", "flask run"), "if [copy] has `run`"),
+        ("config-value", with_instance("discard", vec!["/cart"]), "or `discard`"),
         ("config-value", with_instance("restore", "replay"), "exactly one"),
         ("config-value", with_instance("reset_url", "http://127.0.0.1:9000/reset"), "restore"),
         ("config-value", with_instance("response_fields", vec!["X-A"]), "lower case"),
@@ -257,6 +258,18 @@ fn settings_with_which_the_replica_cannot_start_are_refused() {
     load(&with("limits.header_lines_max", 100)).unwrap();
     load(&with("limits.in_flight_body_bytes_max", 1 << 20)).unwrap();
     load(&with_cometbft("listen.replica", "127.0.0.1:65435")).unwrap();
+}
+
+#[test]
+fn a_discarded_route_must_begin_with_a_slash() {
+    for (route, is_valid) in [("/cart", true), ("cart", false)] {
+        let mut table = with("copy.discard", vec![route]);
+        table.insert("service".to_owned(), "program".into());
+        table["copy"].as_table_mut().unwrap().insert("run".to_owned(), "shop".into());
+        let error = load(&table).err().map(|error| error.to_string());
+        assert_eq!(error.is_none(), is_valid, "{error:?}");
+        assert!(error.is_none_or(|error| error.contains("begins with a slash")));
+    }
 }
 
 #[test]

@@ -1,0 +1,45 @@
+//! Carries the fact that a checkpoint was held to a recovery, which restarts the program anyway.
+//!
+//! A restore ignores it, because a backup's supplier must not decide another member's votes.
+
+use crate::{Failure, files};
+use quorate_host::{program::states::KeptStates, rehearsal::Hold};
+use std::path::Path;
+
+/// An empty file in the backup.
+const FILE: &str = "checkpoint-held";
+
+/// Marks a backup if the replica with this data folder has a hold.
+pub(crate) fn note_hold(data: &Path, states: &KeptStates, backup: &Path) -> Result<(), Failure> {
+    match Hold::read(data, states.kept_entry().unwrap_or_default()) {
+        Some(_hold) => files::write(&backup.join(FILE), ""),
+        None => Ok(()),
+    }
+}
+
+/// Returns the warning for a recovery from this backup.
+pub(crate) fn hold_warning(backup: &Path) -> Option<&'static str> {
+    backup.join(FILE).exists().then_some(
+        "a checkpoint was held when this backup was taken, so the restart at the recovery may lose \
+         data; keep the backup, and check the service's data before clients return",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_host::rehearsal::{Fault, FaultKind, Verdict};
+    use quorate_types::Index;
+
+    #[test]
+    fn only_a_backup_during_a_hold_makes_a_recovery_warn() {
+        let [data, backup] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let states = KeptStates::beside(&data.path().join("program"));
+        let lost = Verdict::Failed(Fault::of_program(FaultKind::LostData, String::new()));
+        for hold in [None, Hold::after(None, lost, Index(1))] {
+            Hold::store(hold.as_ref(), data.path()).unwrap();
+            note_hold(data.path(), &states, backup.path()).unwrap();
+            assert_eq!(hold_warning(backup.path()).is_some(), hold.is_some());
+        }
+    }
+}
