@@ -23,6 +23,10 @@ def descendants_of(process_id: int) -> list[int]:
     return found
 
 
+def is_rehearsing(process_id: int) -> bool:
+    return int(Path(f"/proc/{process_id}/oom_score_adj").read_text()) == 1000
+
+
 def program_processes(member: Member) -> dict[str, int]:
     """Returns the ids of the program's processes, or nothing while it starts or stops."""
     assert member.process
@@ -31,6 +35,7 @@ def program_processes(member: Member) -> dict[str, int]:
             process_id
             for process_id in descendants_of(member.process.pid)
             if b"files.py" in Path(f"/proc/{process_id}/cmdline").read_bytes().split(b"\0")
+            and not is_rehearsing(process_id)
         ]
     except (FileNotFoundError, ProcessLookupError):
         return {}

@@ -11,7 +11,7 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
-from checks import check_charges, paused, settle, wait
+from checks import check_charges, edition_of, paused, settle, wait
 from cluster import CHECKPOINTS, ERASE_AFTER_DAYS, SHOPS, Cluster
 from commands import CLUSTER_NAME, request
 from deployments import deploy_next_version
@@ -35,9 +35,11 @@ def erase_marker(cluster: Cluster) -> None:
     send_to_each_shop(cluster, "DELETE")
     with paused(cluster):
         pass_days(cluster, ERASE_AFTER_DAYS - LEAD_DAYS)
-    # The first state lets the log go, and the second one displaces the state with the marker.
-    deploy_next_version(cluster)
-    deploy_next_version(cluster)
+    # Otherwise the replicas vote for the checkpoint themselves.
+    if cluster.has("layer2") or edition_of(cluster.serving()[0].status()) < 4:
+        # The first state lets the log go, and the second one displaces the state with the marker.
+        deploy_next_version(cluster)
+        deploy_next_version(cluster)
     with paused(cluster):
         pass_days(cluster, LEAD_DAYS + GRACE_DAYS)
         wait(cluster, leftover_problem, cluster, marker)

@@ -37,6 +37,8 @@ Problem = Callable[[], Optional[str]]
 # The codes with which a status names each cause.
 NOT_SAVED = ["program-not-saved"]
 DISK_FULL = ["disk-full"]
+UNREHEARSED = ["--discard", "/"]
+HELD = ["checkpoint-held"]
 ALL_DAMAGED = ["state-damaged", "state-missing"]
 # A service that answers no write for this long counts as refusing.
 REFUSAL_SECONDS = 3
@@ -51,6 +53,7 @@ class Faults:
         self.writer = cluster.files_writer
         self.random = generator
         self.is_worst = is_worst
+        self.attempts: dict[Member, Future[str | None]] = {}
 
     def draw_hit(self, group: list[Member]) -> list[Member]:
         count = self.random.randint(1, len(group))
@@ -85,6 +88,11 @@ class Faults:
             settle(self.cluster)
         with self.switch() as begin_switch, self.little_space(hit, SAVE_BYTES - 4 * MIB):
             self.endure(begin_switch(), hit, NOT_SAVED)
+        if self.cluster.edition < 4:
+            return
+        # A rehearsal has probably spared the real stop, which must withstand the fault too.
+        with self.deployment(UNREHEARSED) as begin, self.little_space(hit, SAVE_BYTES - 4 * MIB):
+            self.endure(begin(), hit, NOT_SAVED, may_be_held=False)
 
     def fill_disk(self, group: list[Member]) -> None:
         hit = self.draw_hit(group)
@@ -197,13 +205,18 @@ class Faults:
             for disk in disks:
                 disk.make_space()
 
-    def endure(self, switch_problem: Problem, hit: list[Member], codes: list[str]) -> None:
-        """Waits until the switch has passed despite the fault, or the service refuses properly."""
+    def endure(
+        self, switch_problem: Problem, hit: list[Member], codes: list[str], may_be_held: bool = True
+    ) -> None:
+        """Waits until the switch has passed, a rehearsal has stopped it, or the service refuses."""
         began = time.monotonic()
 
         def problem() -> str | None:
             if not switch_problem():
                 print("passed", end=" ", flush=True)
+                return None
+            if may_be_held and (names_cause(hit, HELD) or self.is_deployment_refused()):
+                print("held", end=" ", flush=True)
                 return None
             silence_seconds = time.monotonic() - max(began, self.writer.answered_at)
             if silence_seconds > REFUSAL_SECONDS and names_cause(hit, codes):
@@ -212,6 +225,10 @@ class Faults:
             return f"{switch_problem()}, and no status has {' or '.join(codes)}"
 
         wait(self.cluster, problem)
+
+    def is_deployment_refused(self) -> bool:
+        errors = [attempt.result() for attempt in self.attempts.values() if attempt.done()]
+        return any(error and "does not save" in error for error in errors)
 
     def pass_switch(self) -> None:
         with self.switch() as begin_switch:
@@ -232,19 +249,25 @@ class Faults:
 
     @contextmanager
     def switch(self) -> Iterator[Callable[[], Problem]]:
-        """Draws a checkpoint or a deployment. A deployment is completed when the block ends."""
-        cluster = self.cluster
+        """Draws a checkpoint or a deployment."""
         if self.random.random() < 2 / 3:
             yield self.next_checkpoint
             return
+        with self.deployment([]) as begin:
+            yield begin
+
+    @contextmanager
+    def deployment(self, options: list[str]) -> Iterator[Callable[[], Problem]]:
+        """The deployment is completed when the block ends."""
+        cluster = self.cluster
         print("with deploy", end=" ", flush=True)
         version = cluster.new_version()
-        attempts: dict[Member, Future[str | None]] = {}
+        attempts = self.attempts
 
         def begin() -> Problem:
             # The commands wait for the new version, which the fault may hold up.
             for member in cluster.serving():
-                attempts[member] = operators.submit(cluster.try_to_deploy, member, version)
+                attempts[member] = operators.submit(cluster.try_to_deploy, member, version, options)
             return lambda: version_problem(cluster)
 
         operators = ThreadPoolExecutor(len(cluster.serving()))
@@ -253,6 +276,7 @@ class Faults:
             if attempt.result():
                 wait(cluster, cluster.try_to_deploy, member, version)
         operators.shutdown()
+        attempts.clear()
         wait(cluster, version_problem, cluster)
 
 

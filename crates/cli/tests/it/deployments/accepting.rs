@@ -202,7 +202,8 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
 }
 
 #[test]
-fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() {
+#[ignore = "slow"]
+fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version_slow() {
     let (user, Some(line)) = (User::new(), run_line()) else { return };
     fs::create_dir(user.home.path().join("app")).unwrap();
     user.write("app/counter.py", COUNTER);

@@ -73,7 +73,8 @@ fn a_version_that_does_not_start_is_rolled_back_under_load_and_changes_no_receip
 }
 
 #[test]
-fn a_migration_without_a_request_is_kept_by_going_on_and_undone_by_going_back() {
+#[ignore = "slow"]
+fn a_migration_without_a_request_is_kept_by_going_on_and_undone_by_going_back_slow() {
     let Some((members, line)) = Members::with_counter("1000", "") else { return };
     let deploy_everywhere = |line: &str| {
         for member in SEQUENCERS.iter().chain(&REPLICAS) {

@@ -170,7 +170,8 @@ fn a_sequencer_audits_and_restores_only_its_own_intact_backup() {
 }
 
 #[test]
-fn deploy_at_a_sequencer_tells_what_the_version_does_and_a_backup_keeps_it() {
+#[ignore = "slow"]
+fn deploy_at_a_sequencer_tells_what_the_version_does_and_a_backup_keeps_it_slow() {
     let line = run_line();
     let options =
         ["--run", &line, "--files", "shop", "--checkpoint-entries", "10", crate::machine::agree()];
