@@ -91,6 +91,9 @@ class Cluster:
             # The model gets the file system and the umask that the program has.
             self.disks.append(Disk(MODEL))
             os.umask(0o022)
+            # So do audits. Unlike a disk, tmpfs may not date a write through a mapping.
+            self.disks.append(Disk("temporary"))
+            os.environ["TMPDIR"] = os.path.abspath("temporary")
         self.add_founders()
         self.first_version = self.new_version()
         if edition is not None:
