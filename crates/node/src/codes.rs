@@ -381,7 +381,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          to --agree. If the program starts that server itself, name its port with --own-port. The \
          warning stays until another version is deployed.";
     "deploy-drops-data":
-        "An image sees only its volumes, and the volume /data is the folder `data` of the \
+        "If the message names a request, the replica has rehearsed the switch on a copy of the \
+         data. That request then lacked what clients wrote, or its user could not log in again. \
+         The program may keep that in memory, or the new version may look elsewhere. \
+         --discard ROUTE gives up the data of a route, and --discard / skips the rehearsal. \
+         If the message names files, the new version would not see them. \
+         An image sees only its volumes, and the volume /data is the folder `data` of the \
          program's working folder. So before a program moves to an image, deploy one version whose \
          command moves its data there, as in `--run '[ -d data ] || { mkdir data; mv shop.db* \
          data; }; ..'`. Paths that begin with ~/ are in the program's HOME. A deployment also \
@@ -390,11 +395,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          folder in which it has. Ship those files unchanged in the new version. --discard PATH \
          gives data up in both cases. What the program has written stays even then, so give a new \
          database another name. To avoid this, ship initial data in a folder `seed`, and let the \
-         start command copy it if its target is missing. If the message names a request, the \
-         replica has rehearsed the switch on a copy of the data, and that request no longer showed \
-         what clients wrote. The program may keep it in memory, or the new version may look \
-         elsewhere. --discard ROUTE gives up the data of a route, and --discard / skips the \
-         rehearsal.";
+         start command copy it if its target is missing.";
     "deploy-not-starting":
         "The replica has started the new version with a copy of the data, and it has ended, has \
          not listened in time, or kept answering 503. The running version goes on. Correct the \

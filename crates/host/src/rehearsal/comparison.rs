@@ -66,10 +66,31 @@ pub(super) struct Expectation {
 }
 
 impl Expectation {
+    pub(super) fn has_changed(&self, answer: &Answer) -> bool {
+        self.is_stable && self.answer != *answer
+    }
+
+    /// Whether an answer shows more of the expected one than a client without credentials gets.
+    pub(super) fn is_granted(&self, answer: &Answer, anonymous: &Answer) -> bool {
+        let marks = &answer.marks & &self.answer.marks;
+        !answer.is_denied
+            && (anonymous.is_denied
+                || !marks.is_subset(&anonymous.marks)
+                || *answer == self.answer && *anonymous != self.answer)
+    }
+
+    /// Whether a client without credentials gets the expected data too.
+    pub(super) fn is_public(&self, anonymous: &Answer) -> bool {
+        if self.answer.marks.is_empty() {
+            return *anonymous == self.answer;
+        }
+        self.answer.marks.is_subset(&anonymous.marks)
+    }
+
     /// Returns `None` for a probe that shows nothing, or may write.
     pub(super) fn of(probe: &Probe, first: &Answer, second: &Answer) -> Option<Self> {
         // A missing resource may be a deleted one.
-        let is_about_data = matches!(second.status, ..400 | 404 | 410) && !second.is_denied;
+        let is_about_data = matches!(second.status, ..400 | 404 | 410) || second.is_denied;
         let is_stable = first == second;
         if !is_about_data || is_write(&probe.request) && !is_stable {
             return None;
@@ -86,8 +107,8 @@ pub(super) struct Observation {
     pub(super) answers: Vec<Answer>,
     /// The marks in any of its answers.
     pub(super) marks: BTreeSet<Word>,
-    /// The probes that may have needed a login, but that has failed.
-    pub(super) failed_logins: BTreeSet<usize>,
+    /// For each login after which nothing shows that its user is known, the probes that used it.
+    pub(super) failed_logins: Vec<Vec<usize>>,
     /// The probes that were denied, and have no login in the log.
     pub(super) without_login: BTreeSet<usize>,
     /// A probe that still got a 503 when the time for a start was over.
@@ -98,11 +119,16 @@ pub(super) struct Observation {
 #[derive(Debug, Default)]
 pub(super) struct Expectations {
     pub(super) all: Vec<Expectation>,
-    /// The positions of those that can tell nothing after the switch.
+    /// The positions of those that lack access, and so say nothing about marks.
     pub(super) dropped: BTreeSet<usize>,
 }
 
 impl Expectations {
+    pub(super) fn new(all: Vec<Expectation>) -> Self {
+        let dropped = (0..all.len()).filter(|position| all[*position].answer.is_denied).collect();
+        Self { all, dropped }
+    }
+
     /// Returns those that count, with their positions.
     pub(super) fn counted(&self) -> impl Iterator<Item = (usize, &Expectation)> {
         self.all.iter().enumerate().filter(|(position, _)| !self.dropped.contains(position))
@@ -132,7 +158,7 @@ impl Expectations {
     /// Returns the positions of the stable answers that have changed.
     pub(super) fn changed(&self, after: &Observation) -> Vec<usize> {
         let has_changed = |(position, expected): &(usize, &Expectation)| {
-            expected.is_stable && expected.answer != after.answers[*position]
+            expected.has_changed(&after.answers[*position])
         };
         self.counted().filter(has_changed).map(|(position, _expected)| position).collect()
     }

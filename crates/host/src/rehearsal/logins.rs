@@ -136,9 +136,25 @@ pub(super) struct NewCredentials {
     cookies: BTreeMap<String, String>,
     /// The new value for each old one.
     tokens: BTreeMap<String, String>,
+    /// Whether the logged cookies are left out, so that no old session can lend its access.
+    is_new_client: bool,
 }
 
 impl NewCredentials {
+    pub(super) fn of_new_client() -> Self {
+        Self { is_new_client: true, ..Self::default() }
+    }
+
+    /// Returns credentials with which a request has no valid ones.
+    pub(super) fn instead_of(request: &Request) -> Self {
+        let spoil = |credential| match credential {
+            Credential::Token(old) => Some((old, "none".to_owned())),
+            _ => None,
+        };
+        let tokens = identity(request).into_iter().filter_map(spoil).collect();
+        Self { tokens, ..Self::of_new_client() }
+    }
+
     /// Takes the response to a repeated step. Returns whether the step has worked again.
     pub(super) fn learn(&mut self, step: &LoginStep, response: &Response) -> bool {
         let logged = &step.exchange.response;
@@ -168,7 +184,10 @@ impl NewCredentials {
     /// Returns a request with the new values in place of the old ones.
     pub(super) fn apply(&self, old: &Request) -> Request {
         let mut request = old.clone();
-        let mut jar = BTreeMap::from_iter(cookies(old));
+        let mut jar = BTreeMap::new();
+        if !self.is_new_client {
+            jar.extend(cookies(old));
+        }
         jar.extend(self.cookies.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         request.fields.retain(|(name, _value)| name != "cookie");
         for (_name, value) in &mut request.fields {

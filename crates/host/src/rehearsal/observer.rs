@@ -111,26 +111,58 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
             }
         }
         for (login, positions) in by_login.into_values() {
-            let credentials = self.repeat(&login).await?;
-            for position in positions {
-                let probe = &expected.all[position].probe;
-                match self.ask_with(credentials.as_ref(), probe).await? {
-                    Some(answer) => {
-                        seen.marks.extend(&answer.marks);
+            let credentials = self.repeat(&login, NewCredentials::default()).await?;
+            let mut is_known = false;
+            for position in positions.iter().copied() {
+                let expected = &expected.all[position];
+                if let Some(credentials) = &credentials {
+                    let answer = self.ask_with(credentials, &expected.probe).await?;
+                    seen.marks.extend(&answer.marks);
+                    if !answer.is_denied {
                         seen.answers[position] = answer;
                     }
-                    None => _ = seen.failed_logins.insert(position),
                 }
+                // A failed login may have the status of a good one.
+                if !is_known {
+                    let anonymous = self.ask_anonymously(&expected.probe).await?;
+                    is_known = expected.is_granted(&seen.answers[position], &anonymous);
+                }
+            }
+            if !is_known {
+                seen.failed_logins.push(positions);
             }
         }
         Ok(())
     }
 
-    /// Whether the login of a probe can be repeated at the running instance.
-    pub(super) async fn can_log_in(&mut self, probe: &Probe) -> Result<bool, Setback> {
-        let Some(login) = self.login_of(probe) else { return Ok(false) };
-        let credentials = self.repeat(&login).await?;
-        Ok(self.ask_with(credentials.as_ref(), probe).await?.is_some())
+    /// Returns those of one login's probes whose data a new client can get from the running
+    /// instance, with that login or without any.
+    pub(super) async fn find_reachable(
+        &mut self,
+        expected: &Expectations,
+        positions: &[usize],
+    ) -> Result<Vec<usize>, Setback> {
+        let mut credentials = None;
+        if let Some(first) = positions.first()
+            && let Some(login) = self.login_of(&expected.all[*first].probe)
+        {
+            credentials = self.repeat(&login, NewCredentials::of_new_client()).await?;
+        }
+        let mut public = Vec::new();
+        for position in positions.iter().copied() {
+            let expected = &expected.all[position];
+            let anonymous = self.ask_anonymously(&expected.probe).await?;
+            if let Some(credentials) = &credentials
+                && expected
+                    .is_granted(&self.ask_with(credentials, &expected.probe).await?, &anonymous)
+            {
+                return Ok(positions.to_vec());
+            }
+            if expected.is_public(&anonymous) {
+                public.push(position);
+            }
+        }
+        Ok(public)
     }
 
     fn login_of(&mut self, probe: &Probe) -> Option<Rc<Login>> {
@@ -140,8 +172,11 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
 
     /// Returns `None` if the login fails. It may work although a step before it fails, such as the
     /// registration that issued an older cookie.
-    async fn repeat(&mut self, login: &Login) -> Result<Option<NewCredentials>, Setback> {
-        let mut credentials = NewCredentials::default();
+    async fn repeat(
+        &mut self,
+        login: &Login,
+        mut credentials: NewCredentials,
+    ) -> Result<Option<NewCredentials>, Setback> {
         let mut has_worked = false;
         for step in &login.steps {
             let request = credentials.apply(&step.exchange.request);
@@ -152,17 +187,18 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         Ok(has_worked.then_some(credentials))
     }
 
-    /// Returns `None` unless these credentials give the probe access.
     async fn ask_with(
         &mut self,
-        credentials: Option<&NewCredentials>,
+        credentials: &NewCredentials,
         probe: &Probe,
-    ) -> Result<Option<Answer>, Setback> {
-        let Some(credentials) = credentials else { return Ok(None) };
+    ) -> Result<Answer, Setback> {
         let request = credentials.apply(&probe.request).into();
         // The first answer may greet the user, or fill a cache.
         self.ask(&request).await?;
-        let answer = self.ask(&request).await?;
-        Ok(if answer.is_denied { None } else { Some(answer) })
+        self.ask(&request).await
+    }
+
+    async fn ask_anonymously(&mut self, probe: &Probe) -> Result<Answer, Setback> {
+        self.ask_with(&NewCredentials::instead_of(&probe.request), probe).await
     }
 }

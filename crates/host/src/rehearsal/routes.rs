@@ -47,6 +47,12 @@ impl DiscardedRoutes {
         Self(routes.map(|route| route.trim_end_matches(['*', '/']).to_owned()).collect())
     }
 
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether they cover every path, so that nothing is rehearsed.
     #[must_use]
     pub fn covers_all(&self) -> bool {

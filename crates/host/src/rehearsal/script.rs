@@ -89,7 +89,7 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
             }
             reason = match self.find_steady_passes(&probes).await {
                 Ok(Some(expectations)) => {
-                    self.expected.all = expectations;
+                    self.expected = Expectations::new(expectations);
                     return Ok(());
                 }
                 Ok(None) => {
@@ -167,10 +167,13 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         } else {
             self.check_same_version(&after).await.map_err(Verdict::Failed)?;
         }
-        let is_unchecked =
-            |position: &&usize| !self.expected.all[**position].answer.marks.is_subset(&after.marks);
+        let is_unchecked = |position: &&usize| {
+            let before = &self.expected.all[**position].answer;
+            !before.marks.is_subset(&after.marks) || before.is_denied && after.marks.is_empty()
+        };
         if let count @ 1.. = self.expected.dropped.iter().filter(is_unchecked).count() {
-            notes.push(format!("{count} could not be repeated, for lack of a login or a quota"));
+            notes
+                .push(format!("untested, for lack of a login or a quota: {count} of the requests"));
         }
         let requests = self.expected.showing(&after.marks).len();
         Ok(Pass { requests, notes, covers_evidence: self.covers(&self.change.earlier) })
@@ -212,23 +215,45 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         }
         let is_limited = |position: &usize| after.answers[*position].status == TOO_MANY_REQUESTS;
         self.expected.dropped.extend((0..after.answers.len()).filter(is_limited));
-        // A registration or a one-time code cannot be repeated even without a switch.
-        let has_control = !after.failed_logins.is_empty()
-            && self.observer.stage.start(Origin::LastState).await.is_ok()
-            && self.observer.stage.replay(Replayed::All).await.is_ok();
-        for position in &after.failed_logins {
-            let probe = &self.expected.all[*position].probe;
-            if !has_control || self.observer.can_log_in(probe).await != Ok(true) {
-                self.expected.dropped.insert(*position);
-            } else if after.answers[*position].is_denied {
-                locked_out.push(*position);
-            }
-        }
+        locked_out.extend(self.check_logins(after).await);
         if locked_out.is_empty() {
             return Ok(());
         }
         let what = "refuses a user who had access, and who cannot log in again";
         Err(Verdict::Failed(Fault::of_probes(&self.expected, &locked_out, what)))
+    }
+
+    /// A challenge, a registration or a one-time code cannot be repeated even without a switch.
+    /// Drops the probes that need such a login. Returns those that only the switch has denied.
+    async fn check_logins(&mut self, after: &Observation) -> Vec<usize> {
+        let matters = |position: &usize| {
+            let before = &self.expected.all[*position].answer;
+            let answer = &after.answers[*position];
+            !self.change.is_new_version
+                || answer.is_denied
+                || !before.marks.is_subset(&answer.marks)
+        };
+        let failed = after.failed_logins.iter().filter(|positions| positions.iter().any(matters));
+        let failed = Vec::from_iter(failed);
+        let has_control = !failed.is_empty()
+            && self.observer.stage.start(Origin::LastState).await.is_ok()
+            && self.observer.stage.replay(Replayed::All).await.is_ok();
+        let mut locked_out = Vec::new();
+        for positions in failed {
+            let mut reachable = Vec::new();
+            if has_control {
+                let found = self.observer.find_reachable(&self.expected, positions).await;
+                reachable = found.unwrap_or_default();
+            }
+            for position in positions {
+                if !reachable.contains(position) {
+                    self.expected.dropped.insert(*position);
+                } else if after.answers[*position].is_denied {
+                    locked_out.push(*position);
+                }
+            }
+        }
+        locked_out
     }
 
     async fn check_same_version(&mut self, after: &Observation) -> Result<(), Fault> {
@@ -245,8 +270,13 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         let missing = self.expected.missing(after);
         let mut lost = self.expected.of_lost_fields(&self.observer.marks, &missing);
         let mut changed = self.expected.changed(after);
+        let mut without_access = Vec::from_iter(self.expected.dropped.iter().copied());
+        without_access
+            .retain(|position| self.expected.all[*position].has_changed(&after.answers[*position]));
         let mut restarted = None;
-        if lost.is_empty() && !(missing.is_empty() && changed.is_empty()) {
+        if lost.is_empty()
+            && !(missing.is_empty() && changed.is_empty() && without_access.is_empty())
+        {
             restarted = self.observe(Origin::Saved(Side::Old)).await;
             restarted.take_if(|restarted| restarted.unavailable.is_some());
         }
@@ -262,6 +292,10 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
             let mut by_both = reverted.clone();
             by_both.retain(|position| after.answers[*position] == restarted.answers[*position]);
             self.check_none(&by_both)?;
+            // Even the page that asks for a login may have become an installer.
+            without_access
+                .retain(|position| after.answers[*position] != restarted.answers[*position]);
+            changed.extend(without_access);
         }
         self.keep_given_by(Origin::Empty(Side::New), after, &mut changed).await;
         if !changed.is_empty()

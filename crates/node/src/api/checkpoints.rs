@@ -189,6 +189,7 @@ impl Voter<'_> {
             let verdict = self.rehearse(round).await;
             let took = began.elapsed();
             let Some(verdict) = verdict else {
+                info!(ms = took.as_millis(), "a switch or a deployment has overtaken a rehearsal");
                 return self.budget.charge_unfinished(took, Instant::now());
             };
             log_verdict(&verdict, took);
@@ -201,6 +202,11 @@ impl Voter<'_> {
             }
         }
         if round.hold.is_none() {
+            if is_exempt && !round.is_cleared {
+                info!(
+                    "voting for a checkpoint without a rehearsal, as `discard` or their time asks"
+                );
+            }
             round.is_cleared = true;
             self.vote(round.tail.since).await;
         }

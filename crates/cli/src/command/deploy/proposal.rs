@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, RemovedFiles, StagedVersion, UnusedStart};
-use quorate_host::DEPLOY_MISSING;
+use quorate_host::{DEPLOY_MISSING, rehearsal::DiscardedRoutes};
 use quorate_node::sign_version;
 
 /// The codes with which a replica says that a version needs a file that it has not got.
@@ -82,13 +82,14 @@ impl Proposal<'_> {
         request.accept = true;
         for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
             let vote = self.send_with_hints(endpoint, &request);
-            let voted = rehearsal::explain_wait(vote, console).await?;
+            let discarded = DiscardedRoutes::among(&request.discard);
+            let voted = rehearsal::explain_wait(vote, &discarded, console).await?;
             if voted.version != staged.version {
                 let message = "the files changed while they were read";
                 return Err(Failure::failed("deploy-outdated", message));
             }
             if let Some(rehearsed) = voted.rehearsal {
-                rehearsal::print(&rehearsed, console);
+                rehearsal::print(&rehearsed, &discarded, console);
                 staged.rehearsal = Some(rehearsed);
                 // This operator's other replicas have the same data, on the same machine.
                 request.discard.push(rehearsal::ALL_ROUTES.to_owned());

@@ -2,6 +2,7 @@
 
 use crate::Console;
 use quorate_gateway::Rehearsal;
+use quorate_host::rehearsal::DiscardedRoutes;
 use std::{pin::pin, time::Duration};
 use tokio::time::timeout;
 
@@ -11,8 +12,15 @@ pub(super) const ALL_ROUTES: &str = "/";
 /// A longer wait gets an explanation.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// Waits for a replica's vote.
-pub(super) async fn explain_wait<T>(vote: impl Future<Output = T>, console: &Console) -> T {
+/// Waits for a replica's vote, before which it may rehearse.
+pub(super) async fn explain_wait<T>(
+    vote: impl Future<Output = T>,
+    discarded: &DiscardedRoutes,
+    console: &Console,
+) -> T {
+    if discarded.covers_all() {
+        return vote.await;
+    }
     let mut vote = pin!(vote);
     if let Ok(answer) = timeout(SILENCE_MAX, &mut vote).await {
         return answer;
@@ -21,20 +29,22 @@ pub(super) async fn explain_wait<T>(vote: impl Future<Output = T>, console: &Con
     vote.await
 }
 
-pub(super) fn print(rehearsal: &Rehearsal, console: &Console) {
+pub(super) fn print(rehearsal: &Rehearsal, discarded: &DiscardedRoutes, console: &Console) {
     if let Some(warning) = &rehearsal.warning {
         console.warning(&warning.code, &warning.reason);
     } else if !console.is_json() {
-        console.line(summary(rehearsal));
+        console.line(summary(rehearsal, !discarded.is_empty() || !rehearsal.notes.is_empty()));
         for note in &rehearsal.notes {
             console.line(format_args!("          {note}"));
         }
     }
 }
 
-fn summary(rehearsal: &Rehearsal) -> String {
+/// With `is_partial`, some requests were left out.
+fn summary(rehearsal: &Rehearsal, is_partial: bool) -> String {
     match (&rehearsal.untested, rehearsal.requests) {
         (Some(reason), _) => format!("untested  {reason}"),
+        (None, 0) if is_partial => "rehearsed nothing: no other request shows written data".into(),
         (None, 0) => "rehearsed nothing: no logged request shows written data".to_owned(),
         (None, 1) => "rehearsed 1 request still shows its data".to_owned(),
         (None, count) => format!("rehearsed {count} requests still show their data"),

@@ -44,6 +44,11 @@ fn saved_beside(home: &Path) -> PathBuf {
     home.with_file_name("rehearsal-state")
 }
 
+/// A program may have locked its folders.
+fn remove(folder: &Path) -> Result<(), FilesError> {
+    files::remove_written(folder).map_err(FilesError::at(folder))
+}
+
 impl ScratchFiles {
     /// Prepares a switch before the entry `next`, for an instance that has started at `last`.
     pub(crate) fn new(
@@ -66,7 +71,7 @@ impl ScratchFiles {
         let home = home_beside(&configured.home);
         // A full disk may keep this from waiting, and needs the removal most.
         let waited = if home.exists() { files::wait_for_previous(&home) } else { Ok(()) };
-        files::remove(&saved_beside(&home)).and(files::remove(&home)).and(waited)
+        remove(&saved_beside(&home)).and(remove(&home)).and(waited)
     }
 
     /// Returns how to start as the replica's instance did. A plan is `None` without its version.
@@ -100,7 +105,7 @@ impl ScratchFiles {
         let folder = saved_beside(home);
         let to_error = FilesError::at(&folder);
         files::wait_for_previous(home)?;
-        files::remove(&folder)?;
+        remove(&folder)?;
         fs::create_dir(&folder).map_err(&to_error)?;
         for root in ROOTS {
             fs::rename(home.join(root), folder.join(root)).map_err(&to_error)?;
@@ -122,5 +127,25 @@ impl ScratchFiles {
         let entries = list_entries(folder, false).unwrap_or_default();
         let files = entries.iter().filter_map(|path| folder.join(path).symlink_metadata().ok());
         files.map(|metadata| metadata.blocks() * 512).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::states::tests::Fixture;
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
+
+    #[test]
+    fn a_folder_that_the_program_has_locked_is_removed_too() {
+        let fixture = Fixture::new(&[]);
+        let plan = fixture.plan.clone();
+        let folders = [home_beside(&plan.home), saved_beside(&plan.home)];
+        for folder in &folders {
+            fs::create_dir_all(folder.join("locked/inner")).unwrap();
+            fs::set_permissions(folder.join("locked"), Permissions::from_mode(0o644)).unwrap();
+        }
+        ScratchFiles::remove(&plan).unwrap();
+        assert!(!folders.iter().any(|folder| folder.exists()));
     }
 }

@@ -251,3 +251,67 @@ async fn a_login_that_can_never_be_repeated_leaves_its_probes_out() {
     let Pass { requests, notes, .. } = pass(Fake::after(members, &lines).checkpoint().await);
     assert!(requests == 0 && notes[0].contains("for lack of a login"), "{notes:?}");
 }
+
+/// Its login answers a challenge, so a repeated one fails, with the status of a good one. Without a
+/// user, it shows an installer.
+fn challenged(shop: &mut Instance, line: &str, body: &str, users: &'static str) -> (u16, String) {
+    if line == "POST /install" {
+        *shop.files.at(users) = "admin".to_owned();
+    } else if shop.files.at(users).is_empty() {
+        return (200, "installer".to_owned());
+    } else if line == "GET /login" {
+        shop.cookie = format!("sid={}", shop.now);
+    } else if line == "POST /login" {
+        if body == format!("nonce {}", shop.now) {
+            *shop.memory.at("sessions") = shop.cookie.clone();
+        }
+    } else if shop.cookie.is_empty() || *shop.memory.at("sessions") != shop.cookie {
+        return (if shop.files.at("hides").is_empty() { 403 } else { 200 }, "log in".to_owned());
+    } else {
+        return IN_FILE(shop, line, body);
+    }
+    (200, String::new())
+}
+
+#[tokio::test]
+async fn a_login_with_a_challenge_raises_no_alarm_but_an_installer_does() {
+    let denying: Version = |shop, line, body| challenged(shop, line, body, "users");
+    let hiding: Version = |shop, line, body| {
+        *shop.files.at("hides") = "yes".to_owned();
+        challenged(shop, line, body, "users")
+    };
+    let empty: Version = |shop, line, body| challenged(shop, line, body, "others");
+    let lines = [&["POST /install", "GET /login", "POST /login nonce 2"], &ORDERS[..]].concat();
+    for old in [denying, hiding] {
+        for verdict in [
+            Fake::after(old, &lines).checkpoint().await,
+            Fake::after(old, &lines).deploy(old).await,
+        ] {
+            assert!(pass(verdict).notes[0].contains("for lack of a login"));
+        }
+        assert_eq!(fault(Fake::after(old, &lines).deploy(empty).await).kind, FaultKind::LostData);
+    }
+    // Here the session had ended before.
+    let logged_out = [&lines[..], &["POST /login nonce 7"]].concat();
+    let ending: Version = |shop, line, body| {
+        let answer = challenged(shop, line, body, "users");
+        if shop.now == 7 {
+            shop.memory.at("sessions").clear();
+        }
+        answer
+    };
+    fault(Fake::after(ending, &logged_out).deploy(empty).await);
+}
+
+#[tokio::test]
+async fn public_data_is_checked_although_its_reader_cannot_log_in_again() {
+    let shop: Version = |shop, line, body| {
+        if line.ends_with("/orders") {
+            IN_MEMORY(shop, line, body)
+        } else {
+            members(shop, line, body)
+        }
+    };
+    let lines = [&SIGN_UP[..1], &ORDERS].concat();
+    assert_eq!(fault(Fake::after(shop, &lines).checkpoint().await).routes, ["/orders"]);
+}

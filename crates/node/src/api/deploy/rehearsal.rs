@@ -107,10 +107,14 @@ fn describe(Fault { kind, text, .. }: &Fault) -> (&'static str, String) {
 /// The advice comes first if the reason may end with the program's output.
 fn with_advice(reason: &str, fault: &Fault) -> String {
     if fault.kind != FaultKind::LostData {
-        return format!("no vote was cast, unless you pass --discard /, because {reason}");
+        return format!("no vote was cast (--discard / skips this check): {reason}");
     }
     let options = fault.routes.iter().map(|route| format!(" --discard {}", quote_for_shell(route)));
-    format!("{reason}; no vote was cast. If that is intended, pass{}", String::from_iter(options))
+    format!(
+        "{reason}; no vote was cast. Check that the program saves this data, and that the command \
+         and the variables still lead to it. If the loss is intended, pass{}",
+        String::from_iter(options)
+    )
 }
 
 #[cfg(test)]
@@ -127,8 +131,8 @@ mod tests {
     fn evidence_is_refused_with_the_way_forward() {
         for (kind, code, advice) in [
             (FaultKind::LostData, DROPS_DATA, "pass --discard /orders --discard '/a;b'"),
-            (FaultKind::NotSaved, DROPS_DATA, "pass --discard /,"),
-            (FaultKind::NotStarting, "deploy-not-starting", "pass --discard /,"),
+            (FaultKind::NotSaved, DROPS_DATA, "(--discard / skips"),
+            (FaultKind::NotStarting, "deploy-not-starting", "(--discard / skips"),
         ] {
             let refusal = judge(failed(kind), false).unwrap_err();
             assert_eq!(refusal.code, code);
