@@ -271,8 +271,9 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         let mut lost = self.expected.of_lost_fields(&self.observer.marks, &missing);
         let mut changed = self.expected.changed(after);
         let mut without_access = Vec::from_iter(self.expected.dropped.iter().copied());
+        // A page that asks for a login is rarely stable. It is compared only between equal starts.
         without_access
-            .retain(|position| self.expected.all[*position].has_changed(&after.answers[*position]));
+            .retain(|position| self.expected.all[*position].answer != after.answers[*position]);
         let mut restarted = None;
         if lost.is_empty()
             && !(missing.is_empty() && changed.is_empty() && without_access.is_empty())

@@ -266,7 +266,9 @@ fn challenged(shop: &mut Instance, line: &str, body: &str, users: &'static str) 
             *shop.memory.at("sessions") = shop.cookie.clone();
         }
     } else if shop.cookie.is_empty() || *shop.memory.at("sessions") != shop.cookie {
-        return (if shop.files.at("hides").is_empty() { 403 } else { 200 }, "log in".to_owned());
+        let status = if shop.files.at("hides").is_empty() { 403 } else { 200 };
+        shop.memory.at("forms").push('.');
+        return (status, format!("log in {}", shop.memory.at("forms")));
     } else {
         return IN_FILE(shop, line, body);
     }
