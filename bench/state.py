@@ -12,6 +12,8 @@ goal does not fail the run. The figures of each checkpoint go to standard error.
 
 To save time, only three of four replicas run, except in `pruning`, and the 500 inserts between
 two checkpoints take 20 requests. The work folder needs about 20 times the largest size.
+The programs run under edition 3, whose checkpoints come at a known entry and have no rehearsal.
+`rehearsals.py` measures those.
 
 Bytes are those of system calls. They include what `copy_file_range` clones, and the few MB that
 the program moved since the last checkpoint, because Linux adds a reaped child to its parent.
@@ -221,7 +223,9 @@ def running(
         cluster = Cluster(binary, work, options.port, program)
         if program:
             # One request of the fill writes a tenth of the state.
-            program += f" --checkpoint-entries {INTERVAL_ENTRIES} --call-timeout 60000"
+            program += f" --checkpoint-entries {options.interval} --call-timeout 60000"
+            if binary == options.binary:
+                program += f" --edition {options.edition}"
         try:
             cluster.run(f"init --dir cluster --port {options.port} {program}")
             for number in range(count):
@@ -517,6 +521,7 @@ def parse_options() -> argparse.Namespace:
     add("--warm-up", positive, "4", "how many precede them, including that of the fill")
     add("--peer-warm-up", positive, "1", "the same for the peer")
     add("--port", positive, "7400", "the first of 300 ports")
+    parser.set_defaults(interval=INTERVAL_ENTRIES, edition=3)
     options = parser.parse_args()
     options.only = options.only.split(",")
     if set(options.only) - set(SCENARIOS):
