@@ -161,12 +161,9 @@ impl RunningEpoch {
             rounds: crate::other_groups::rounds(config)?,
         }));
         let sequencers = server.as_ref().map(|(feed, _)| feed.clone());
-        let outlet = Outlet {
-            counter: trust.counter.clone(),
-            cometbft,
-            sequencers: sequencers.clone(),
-            ..outlet(&node, lasting, pages)
-        };
+        let outlet = outlet(&node, lasting, pages);
+        let counter = trust.counter.clone();
+        let outlet = Outlet { counter, cometbft, sequencers: sequencers.clone(), ..outlet };
         let driver = Driver::new(DriverParts {
             me: config.me(),
             replica,
