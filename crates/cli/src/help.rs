@@ -33,8 +33,9 @@ const TOPICS: [(Option<&str>, &str); 9] = [
     ),
     (
         Some("Your program"),
-        "volume service_port user root checkpoint_entries ready_output start_wait_ms \
-         start_time call_timeout read_route other_first_version replay trust_state service",
+        "volume service_port user root checkpoint_entries dump dump_entries ready_output \
+         start_wait_ms start_time call_timeout read_route other_first_version replay trust_state \
+         service",
     ),
     (
         Some("Determinism"),

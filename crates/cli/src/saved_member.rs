@@ -6,8 +6,9 @@ use quorate_config::{
     Config,
     init::{ImageSpec, ProgramSpec},
 };
-use quorate_host::program::Image;
+use quorate_host::program::{DumpScript, Image, ProgramPlan, parse_digest};
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
 };
@@ -24,8 +25,9 @@ pub(crate) fn first_version(
     let root_option = if rules.image.is_some() { "--image" } else { "--root" };
     let parts =
         [(root_option, &plan.root), ("--files", &plan.files), ("--env-file", &plan.env_file)];
+    let parts = parts.iter().filter_map(|(name, path)| Some((*name, path.as_ref()?)));
     let parts =
-        Vec::from_iter(parts.iter().filter_map(|(name, path)| Some((name, path.as_ref()?))));
+        Vec::from_iter(parts.chain(plan.further.scripts.iter().map(|path| ("--dump", path))));
     if let Some((_, path)) = parts.iter().find(|(_, path)| !is_in_folder(saved, path)) {
         let warning = format!(
             "{} is missing, or lies outside the folder of --config; put it there, or pass the \
@@ -55,6 +57,8 @@ pub(crate) fn first_version(
         root,
         image,
         env_file: setup::read_env_file(plan.env_file.as_deref())?,
+        scripts: read_scripts(plan)?,
+        dump_entries: rules.dump.and_then(|dump| dump.entries),
         copies_files: true,
         readiness: table.readiness(),
         start_timeout_ms: Some(table.start_timeout_ms),
@@ -68,6 +72,17 @@ pub(crate) fn first_version(
         own_ports: Default::default(),
         replace: Vec::new(),
     }))
+}
+
+fn read_scripts(plan: &ProgramPlan) -> Result<BTreeMap<String, DumpScript>, Failure> {
+    let files = plan.further.scripts.iter().map(|path| DumpScript::read(path));
+    let own = files.collect::<Result<Vec<_>, _>>().map_err(setup::refusal)?;
+    let find = |(name, hash): (String, String)| {
+        let hash = parse_digest(&hash)?;
+        let script = own.iter().find(|script| script.hash() == hash).cloned();
+        Some((name, script.or_else(|| DumpScript::built_in_with(&hash))?))
+    };
+    Ok(plan.rules().dump.unwrap_or_default().scripts.into_iter().filter_map(find).collect())
 }
 
 /// Returns and names the files with a program's common secrets.

@@ -1,12 +1,14 @@
 //! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
 
 mod agreement;
+mod dumps;
 mod image;
 mod late_member;
 mod outbox;
 mod root;
 
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
+pub(crate) use dumps::DumpArguments;
 pub(crate) use image::{ImageArguments, refusal};
 pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
@@ -101,6 +103,8 @@ pub(crate) struct ProgramArguments {
     /// never
     #[arg(long, value_name = "ENTRIES", requires = "program")]
     checkpoint_entries: Option<u64>,
+    #[command(flatten)]
+    dumps: DumpArguments,
     /// For a program that listens before it is ready: the text that it prints once it is ready
     #[arg(long, value_name = "TEXT", requires = "program")]
     ready_output: Option<String>,
@@ -145,8 +149,9 @@ impl ProgramArguments {
     }
 
     /// Returns the options that the session tier lacks, and whether each is given.
-    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 8] {
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 9] {
         [
+            ("--dump", self.dumps.is_given()),
             ("--image", self.image.is_given()),
             ("--root", self.root.is_some()),
             ("--env-file", self.env_file.is_some()),
@@ -171,6 +176,7 @@ impl ProgramArguments {
             ("--root", self.root.is_some()),
             ("--env-file", self.env_file.is_some()),
             (CHECKPOINTS_OPTION, self.checkpoint_entries.is_some()),
+            ("--dump", self.dumps.is_given()),
             ("--ready-output", self.ready_output.is_some()),
             ("--start-wait-ms", self.start_wait_ms.is_some()),
             ("--read-route", !self.read_route.is_empty()),
@@ -223,6 +229,7 @@ impl ProgramArguments {
                 CHECKPOINTS_OPTION,
                 differs(&self.checkpoint_entries, &table.checkpoint_entries.or(Some(0))),
             ),
+            ("--dump", self.dumps.differ_from(&first)?),
             ("--run", differs(&line, &table.run)),
             ("--ready-output", differs(&self.ready_output, &table.ready_output)),
             ("--start-wait-ms", differs(&self.start_wait_ms, &table.start_wait_ms)),
@@ -241,6 +248,12 @@ impl ProgramArguments {
     ) -> Result<Option<ProgramSpec>, Failure> {
         let spec = self.member_spec(in_place)?;
         spec.iter().try_for_each(check_root)?;
+        if self.dumps.entries().is_some() && self.checkpoint_entries.unwrap_or(0) == 0 {
+            return Err(Failure::usage(
+                "program-options",
+                "--dump-entries needs --checkpoint-entries",
+            ));
+        }
         self.image.check_has_volume().and(Ok(spec))
     }
 
@@ -277,6 +290,8 @@ impl ProgramArguments {
             root,
             image: self.image.spec(self.run.as_deref())?,
             env_file: self.variables()?,
+            scripts: self.dumps.scripts()?,
+            dump_entries: self.dumps.entries(),
             checkpoint_entries,
             readiness,
             mechanisms: asked.mechanisms,

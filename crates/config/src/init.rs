@@ -35,8 +35,8 @@ use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
 use quorate_host::program::{
-    EnvFile, FilesError, Image, ImageRules, Mechanism, Preamble, Readiness, RootArchive,
-    copy_portably,
+    DumpRules, DumpScript, EnvFile, FilesError, Image, ImageRules, Mechanism, Preamble, Readiness,
+    RootArchive, copy_portably,
 };
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
@@ -48,7 +48,7 @@ use quorate_system::{
 };
 use quorate_types::Chain;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -92,6 +92,10 @@ pub struct ProgramSpec {
     pub image: Option<ImageSpec>,
     /// The program's own environment variables.
     pub env_file: Option<EnvFile>,
+    /// The dump scripts, by the names of their images.
+    pub scripts: BTreeMap<String, DumpScript>,
+    /// The entries between dumps, unless that is the default.
+    pub dump_entries: Option<u64>,
     /// Whether each replica's folder gets a copy of the files, which makes it self-contained.
     /// Otherwise the configuration points to the originals, and edits apply at the next start.
     pub copies_files: bool,
@@ -140,9 +144,22 @@ impl ProgramSpec {
         let root = self.root.as_ref().map(|root| root.id.hash().to_string());
         let env_file = self.env_file.as_ref().map(|file| file.hash().to_string());
         let image = self.image.as_ref().map(|spec| spec.rules.clone());
-        Preamble { edition, root, image, env_file, ..Preamble::NEWEST }
+        let hashes =
+            self.scripts.iter().map(|(name, script)| (name.clone(), script.hash().to_string()));
+        let asked = DumpRules { scripts: hashes.collect(), entries: self.dump_entries };
+        let dump = DumpRules::inherit(Some(asked), None);
+        Preamble { edition, root, image, env_file, dump, ..Preamble::NEWEST }
             .with(mechanisms, self.replace.clone())
             .with_own_ports(self.own_ports.clone())
+    }
+
+    /// Returns the scripts that are not built in, with the names of their copies.
+    pub(crate) fn own_scripts(&self) -> impl Iterator<Item = (String, &DumpScript)> {
+        let own = self.scripts.iter().filter(|(_name, script)| !script.is_built_in());
+        own.map(|(name, script)| match name.as_str() {
+            DumpRules::OWN => ("dump.script".to_owned(), script),
+            _ => (format!("dump-{name}.script"), script),
+        })
     }
 }
 
@@ -384,7 +401,7 @@ pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), Init
     Ok(copy_portably(files, &destination)?)
 }
 
-/// Copies the first version's root and variables to `staged`, unless a member's `folder` has them.
+/// Copies the first version's inputs to `staged`, unless a member's `folder` has them.
 pub(crate) fn copy_inputs(
     plan: &ClusterPlan,
     folder: &Path,
@@ -404,6 +421,10 @@ pub(crate) fn copy_inputs(
     {
         let path = staged.join(ENV_FILE);
         file.write(&path).map_err(unwritable(&path))?;
+    }
+    for (name, script) in program.own_scripts().filter(|(name, _script)| is_missing(name)) {
+        let path = staged.join(name);
+        script.write(&path).map_err(unwritable(&path))?;
     }
     Ok(())
 }
@@ -557,6 +578,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
         start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
         root: program.root.as_ref().map(|root| place(ROOT_FILE, &root.path)),
         env_file: program.env_file.is_some().then(|| ENV_FILE.into()),
+        dump_scripts: program.own_scripts().map(|(name, _script)| name.into()).collect(),
         files: program.files.as_ref().map(|files| place(PROGRAM_DIR, files)),
         call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),
         checkpoint_entries: program.checkpoint_entries,

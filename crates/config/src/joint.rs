@@ -348,7 +348,9 @@ fn advice(plan: &ClusterPlan) -> String {
         ENV_FILE,
         "data",
     ];
-    let created: Vec<_> = names.into_iter().filter(|name| plan.dir.join(name).exists()).collect();
+    let inputs = plan.program.iter().flat_map(ProgramSpec::own_scripts).map(|(name, _script)| name);
+    let names = names.into_iter().map(str::to_owned).chain(inputs);
+    let created: Vec<_> = names.filter(|name| plan.dir.join(name).exists()).collect();
     format!(
         "if the earlier command had a mistake and {unused}, on any machine, stop it, move these \
          out of {} and run this command again: {}. The member files stay valid",

@@ -202,6 +202,9 @@ pub struct NewVersion {
     /// The file with the variables whose hash `run` names. The replica must be able to read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env_file: Option<PathBuf>,
+    /// The texts of the dump scripts whose hashes `run` names, unless they are built in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scripts: Vec<String>,
     /// Overrides `copy.ready_output` for this version. An empty text disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_output: Option<String>,

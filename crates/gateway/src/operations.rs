@@ -174,7 +174,7 @@ fn with_common_routes<B: Clone + Send + Sync + 'static>(routes: Router<B>, backe
 const FAULT_BYTES_MAX: usize = 4096;
 
 /// The maximum size of the JSON for a program version or an acceptance.
-const VERSION_BYTES_MAX: usize = 64 << 10;
+const VERSION_BYTES_MAX: usize = 512 << 10;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -71,7 +71,7 @@ pub use layer2::{
 pub use reads::read_host::{READ_ROUTE_WRITES, ReadHost};
 pub use restore::{
     AnswerCallback, HostParts,
-    checkpoint_rule::CheckpointVote,
+    checkpoint_rule::{CheckpointKind, CheckpointVote, CheckpointVoters},
     history::CallHistory,
     replay_program::ReplayProgram,
     reset::ResetMethod,

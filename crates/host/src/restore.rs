@@ -258,6 +258,16 @@ impl<D: Disk> Restorer<D> {
             && self.scan().inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
     }
 
+    /// Commits the dump from which the program has started, once the log has a call after it.
+    pub(super) async fn commit_dump(&mut self) {
+        if !self.tracker.is_lost()
+            && let Some(program) = &mut self.program
+            && let Err(loss) = program.schedule.commit_called_dump(&self.history).await
+        {
+            self.mark_lost(&loss);
+        }
+    }
+
     /// Returns whether a lost instance can try a version that the last attempt did not have.
     pub(super) fn has_new_version(&mut self) -> bool {
         let may_scan = self.tracker.is_lost() && self.layer2.is_none();
@@ -456,6 +466,10 @@ impl<D: Disk> Restorer<D> {
             if self.scan()? || self.tracker.next() >= end {
                 return Ok(None);
             }
+            // Only a committed dump is compared, so this must not wait for a matching answer.
+            if let Some(program) = &mut self.program {
+                program.schedule.commit_called_dump(&self.history).await?;
+            }
             let interval = self.program.as_ref().and_then(OwnProgram::announced_interval);
             self.fetch_wait.before(self.tracker.next(), end, interval).await?;
             let item = self.history.item(self.tracker.next())?;
@@ -625,6 +639,11 @@ impl<D: Disk> Restorer<D> {
         self.review.attempt_failed(served, &self.history).await;
         if self.review.is_stopped() {
             self.stop().await;
+            if let Some(program) = &mut self.program
+                && matches!(program.schedule.try_other_start().await, Ok(true))
+            {
+                self.review.try_again();
+            }
         }
         loss
     }

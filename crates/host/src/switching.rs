@@ -1,5 +1,6 @@
 //! What replicas and sequencers both do to stop a program, and to start it from kept files.
 
+pub(super) mod dumping;
 pub(super) mod file_checks;
 pub(super) mod saving;
 

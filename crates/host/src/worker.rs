@@ -171,6 +171,7 @@ impl<D: Disk> Worker<D> {
             if self.queue.first().is_some() || self.restorer.is_served_slot_logged() {
                 self.restorer.check_served();
             }
+            self.restorer.commit_dump().await;
             if let Some((slot, calls)) = self.queue.pending()
                 && let Some(answers) = self.restorer.release(slot, calls)
             {

@@ -606,7 +606,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          checkpoints instead (`deploy --checkpoint-entries`). With `log.erase_after_days` it needs \
          one after each overdue request (`erase-needs-checkpoint`). If no later checkpoint is the \
          same at enough replicas, their files differ, for example by times, ids or ports that were \
-         not agreed.";
+         not agreed. A database's always do, and need `--dump`.";
     "checkpoint-held":
         "This replica has rehearsed the next checkpoint on a copy of the data, and the program \
          then no longer showed what clients wrote, did not save, or did not start. So it does not \
@@ -614,7 +614,18 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          the log grows, and nothing is erased. `quorate status --config FILE` names the request. \
          If the data may go, list its route under `discard` in [copy], and restart the replica. \
          Otherwise copy the data out through the service, and deploy a version that saves it. The \
-         hold also ends if two later rehearsals show that data.";
+         hold also ends if two later rehearsals show that data. If only a dump is held, plain \
+         checkpoints go on: deploy another script.";
+    "dump-script":
+        "`--dump` takes `postgres`, `mariadb`, or a file of at most 32 KiB whose first line names \
+         its interpreter, as `#!/bin/sh` does. A member that lacks a version's script gets it from \
+         that version's `quorate deploy`.";
+    "dump-failed":
+        "A dump script has exited with an error, or has not ended in time. The files from before \
+         the dump are kept, so nothing is lost, but this instance does not serve. It tries again, \
+         after a timeout with twice the time, and fetches the dump if other members have it. If it \
+         fails at all of them, deploy the running version with another script, or with \
+         `--dump none`. data/program/output.log has the script's output.";
     "erase-needs-checkpoint":
         "Half of `log.erase_after_days` has passed for a request, and only a later checkpoint lets \
          the replica erase it. From edition 4 on, replicas then vote for one, which needs more \

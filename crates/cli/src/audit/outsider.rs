@@ -139,6 +139,7 @@ impl Outsider<'_> {
             files: None,
             root: None,
             env_file: None,
+            further: Default::default(),
             inherits: None,
             home: own.join("program"),
             closed: [&closed, self.secrets].concat(),

@@ -3,7 +3,7 @@
 //! A restore ignores it, because a backup's supplier must not decide another member's votes.
 
 use crate::{Failure, files};
-use quorate_host::{program::states::KeptStates, rehearsal::Hold};
+use quorate_host::{CheckpointKind, program::states::KeptStates, rehearsal::Hold};
 use std::path::Path;
 
 /// An empty file in the backup.
@@ -11,7 +11,7 @@ const FILE: &str = "checkpoint-held";
 
 /// Marks a backup if the replica with this data folder has a hold.
 pub(crate) fn note_hold(data: &Path, states: &KeptStates, backup: &Path) -> Result<(), Failure> {
-    match Hold::read(data, states.kept_entry().unwrap_or_default()) {
+    match Hold::read(data, CheckpointKind::Plain, states.kept_entry().unwrap_or_default()) {
         Some(_hold) => files::write(&backup.join(FILE), ""),
         None => Ok(()),
     }
@@ -37,7 +37,7 @@ mod tests {
         let states = KeptStates::beside(&data.path().join("program"));
         let lost = Verdict::Failed(Fault::of_program(FaultKind::LostData, String::new()));
         for hold in [None, Hold::after(None, lost, Index(1))] {
-            Hold::store(hold.as_ref(), data.path()).unwrap();
+            Hold::store(hold.as_ref(), data.path(), CheckpointKind::Plain).unwrap();
             note_hold(data.path(), &states, backup.path()).unwrap();
             assert_eq!(hold_warning(backup.path()).is_some(), hold.is_some());
         }

@@ -74,6 +74,7 @@ pub(crate) struct Deploy {
     #[arg(conflicts_with_all = [
         "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
         "root", "env_file", "volatile_field", "AgreementArguments", "ImageArguments",
+        "DumpArguments",
     ])]
     again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
@@ -103,6 +104,8 @@ pub(crate) struct Deploy {
     /// layer 2 [default: the running version's]
     #[arg(long, value_name = "ENTRIES")]
     checkpoint_entries: Option<u64>,
+    #[command(flatten)]
+    dumps: crate::setup::DumpArguments,
     #[command(flatten)]
     agreement: crate::setup::AgreementArguments,
     /// Remove the body rules. Otherwise a version without rules keeps those of the last one
@@ -278,13 +281,8 @@ impl Deploy {
             .to_owned()
     }
 
-    /// Returns the request to the member with these `keys`, or else to a development cluster. It is
-    /// valid as long as the second value lives.
-    fn request(
-        &self,
-        variables: Option<&EnvFile>,
-        keys: Option<&Path>,
-    ) -> Result<(NewVersion, Option<HandedVariables>), Failure> {
+    /// Returns the rules that the options name, apart from the version's inputs.
+    fn asked_rules(&self) -> Result<Preamble, Failure> {
         if self.agreement.edition == Some(0) {
             return Err(Failure::usage(
                 "program-options",
@@ -301,6 +299,22 @@ impl Deploy {
             let volatile = Some(names.map(|name| name.to_ascii_lowercase()).collect());
             asked = Preamble { folder: true, volatile, ..asked };
         }
+        if let checkpoint_entries @ Some(_) = self.checkpoint_entries {
+            let alone = Preamble { checkpoint_entries, ..Preamble::default() };
+            alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
+            asked = Preamble { folder: true, checkpoint_entries, ..asked };
+        }
+        Ok(asked)
+    }
+
+    /// Returns the request to the member with these `keys`, or else to a development cluster. It is
+    /// valid as long as the second value lives.
+    fn request(
+        &self,
+        variables: Option<&EnvFile>,
+        keys: Option<&Path>,
+    ) -> Result<(NewVersion, Option<HandedVariables>), Failure> {
+        let mut asked = self.asked_rules()?;
         let mut line = self.run.clone().unwrap_or_default();
         let mut archive = crate::setup::read_root(self.root.as_deref())?;
         if let Some((image, rules)) = self.image.asked()? {
@@ -315,13 +329,9 @@ impl Deploy {
         if self.env_file.is_some() {
             asked.env_file = Some(name(variables.map(EnvFile::hash)));
         }
+        asked.dump = self.dumps.asked()?;
         if let Some(edition) = asked.edition_min() {
             asked = Preamble { folder: true, edition: asked.edition.max(edition), ..asked };
-        }
-        if let checkpoint_entries @ Some(_) = self.checkpoint_entries {
-            let alone = Preamble { checkpoint_entries, ..Preamble::default() };
-            alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
-            asked = Preamble { folder: true, checkpoint_entries, ..asked };
         }
         let implies_files = keys.is_none() && self.again.is_none() && !self.image.is_given();
         let default_files = implies_files.then_some(Path::new("."));
@@ -329,7 +339,9 @@ impl Deploy {
         crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
         let handed =
             variables.map(|variables| HandedVariables::write(variables, keys)).transpose()?;
+        let scripts = self.dumps.scripts()?.into_values().filter(|script| !script.is_built_in());
         let request = NewVersion {
+            scripts: scripts.map(|script| script.text().to_owned()).collect(),
             run: asked.join(&line),
             again: self.again.as_deref().map(parse_again).transpose()?,
             files,

@@ -9,6 +9,7 @@
 //! | [`instances`] | starts two instances in different environments |
 //! | [`compare`] | finds where two responses differ |
 //! | [`checkpoint`] | restarts a program from its files between requests |
+//! | [`databases`] | finds the built-in dump script for its files |
 //! | [`timing`] | pauses between requests, and slows a start |
 //! | [`tls`] | finds a program that speaks TLS |
 //! | [`cause`] | guesses the cause of a difference, and suggests a fix |
@@ -21,6 +22,7 @@ mod cause;
 mod checkpoint;
 mod command_line;
 mod compare;
+mod databases;
 mod durations;
 mod instances;
 mod record;

@@ -186,6 +186,7 @@ pub(super) fn plan(
         files: spec.files.clone(),
         root: None,
         env_file: None,
+        further: Default::default(),
         inherits: None,
         system: None,
         saving: Default::default(),

@@ -2,6 +2,7 @@
 
 mod accepting;
 mod checkpoints;
+mod dumps;
 mod images;
 mod late_programs;
 mod migrations;

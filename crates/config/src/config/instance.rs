@@ -8,7 +8,8 @@ use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
     program::{
-        Allowance, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions, Saving, SecretFolders,
+        Allowance, FurtherInputs, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions,
+        Saving, SecretFolders,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,10 @@ pub struct InstanceTable {
     pub root: Option<PathBuf>,
     /// The file with the first version's variables. `agree` has their hash, as `env-file-HASH`.
     pub env_file: Option<PathBuf>,
+    /// The files with the first version's own dump scripts. `agree` has each script's hash, as
+    /// `dump-HASH` or `dump-NAME=HASH`, beside `dump-entries-N`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dump_scripts: Vec<PathBuf>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
     /// retrying a replay that differed.
     pub start_timeout_ms: u64,
@@ -147,6 +152,7 @@ impl Default for InstanceTable {
             files: None,
             root: None,
             env_file: None,
+            dump_scripts: Vec::new(),
             start_timeout_ms: 30_000,
             save_timeout_ms: None,
             keep_killed: None,
@@ -181,6 +187,10 @@ impl InstanceTable {
         }
         let timeout = self.save_timeout_ms.map_or(Saving::default().timeout, Duration::from_millis);
         Ok(Saving { timeout, keep_killed, ..Saving::default() })
+    }
+
+    fn further_inputs(&self, folder: &Path) -> FurtherInputs {
+        FurtherInputs { scripts: self.dump_scripts.iter().map(|path| folder.join(path)).collect() }
     }
 
     /// Returns the default table with these answer rules.
@@ -322,17 +332,9 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         return Err(invalid("copy.run", command, "expected the program's command line"));
     }
     let rules = first_rules(table)?;
-    for route in &table.read_routes {
-        let is_ordered = !file.layer2.is_empty();
-        let checked = if is_ordered {
-            Err("with layer 2, all reads are ordered")
-        } else {
-            quorate_host::route::check(route)
-        };
-        checked.map_err(|reason| invalid("copy.read_routes", route, reason))?;
-    }
-    if let Some(route) = table.discard.iter().find(|route| !route.starts_with('/')) {
-        return Err(invalid("copy.discard", route, "a route begins with a slash"));
+    check_routes(file)?;
+    if rules.dump.is_some() && !file.layer2.is_empty() {
+        return Err(invalid("copy.agree", "dump", "layer 2 has no dumps; omit --dump"));
     }
     let mechanisms = rules.mechanisms.clone().unwrap_or_default();
     let command = rules.with(mechanisms, table.replace.clone()).join(&command);
@@ -365,6 +367,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         files: table.files.as_ref().map(|files| folder.join(files)),
         root: table.root.as_ref().map(|root| folder.join(root)),
         env_file: table.env_file.as_ref().map(|file| folder.join(file)),
+        further: table.further_inputs(folder),
         inherits: None,
         system: None,
         home: data.join("program"),
@@ -382,6 +385,22 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         readiness: table.readiness(),
         checkpoint_entries: table.checkpoint_entries,
     })
+}
+
+fn check_routes(file: &ConfigFile) -> Result<(), ConfigError> {
+    for route in &file.instance.read_routes {
+        let is_ordered = !file.layer2.is_empty();
+        let checked = if is_ordered {
+            Err("with layer 2, all reads are ordered")
+        } else {
+            quorate_host::route::check(route)
+        };
+        checked.map_err(|reason| invalid("copy.read_routes", route, reason))?;
+    }
+    match file.instance.discard.iter().find(|route| !route.starts_with('/')) {
+        Some(route) => Err(invalid("copy.discard", route, "a route begins with a slash")),
+        None => Ok(()),
+    }
 }
 
 /// Returns the rules of the first version, apart from its body rules, which it only checks.

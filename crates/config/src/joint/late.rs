@@ -24,9 +24,10 @@ use crate::{
     secrets::Secrets,
     sequencer::SequencerConfig,
 };
-use quorate_host::program::{Preamble, RootId};
+use quorate_host::program::{DumpScript, Preamble, RootId};
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
+use quorate_types::Digest;
 use std::path::PathBuf;
 use toml::{Table, Value};
 
@@ -382,6 +383,12 @@ fn check_inputs(first: &Preamble, given: &Preamble) -> Result<(), ConfigError> {
     let root = first.root_id().or(given.root_id()).map_or("--root", RootId::option);
     let inputs =
         [(root, &first.root, &given.root), ("--env-file", &first.env_file, &given.env_file)];
+    let is_missing = |hash: &Digest| {
+        DumpScript::built_in_with(hash).is_none() && given.scripts().all(|other| other != *hash)
+    };
+    if let Some(hash) = first.scripts().find(is_missing) {
+        return Err(mismatch(format!("pass the first version's --dump, whose hash is {hash}")));
+    }
     match inputs.into_iter().find(|(_, first, given)| first != given) {
         None => Ok(()),
         Some((option, Some(hash), _)) => {

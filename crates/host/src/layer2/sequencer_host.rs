@@ -453,7 +453,7 @@ impl SequencerInstance {
             .stop(&mut self.process, start.version, time, (&format!("position {next}"), &self.disk))
             .await?;
         let (version, layer) = (version.unwrap_or(start.version), Some(KeptLayer::at(next)));
-        let state = NextState { next: Index(next.0), time, version, layer };
+        let state = NextState { next: Index(next.0), time, version, layer, asks_dump: false };
         let states = self.states.clone();
         let home = self.plan.home.clone();
         run_blocking(move || states.switch(&home, &start, files == Files::Used, &state)).await?;

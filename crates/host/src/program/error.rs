@@ -49,6 +49,16 @@ pub enum ProgramError {
         /// The last lines of its output.
         output: String,
     },
+    /// One of its dump scripts has not finished.
+    #[error("`{command}` {failure}{}", quote_output(.output))]
+    Script {
+        /// The script's option and its verb.
+        command: String,
+        /// How it has ended.
+        failure: ScriptFailure,
+        /// The last lines of its output.
+        output: String,
+    },
     /// It runs, but does not listen on its port.
     #[error(
         "`{command}` does not listen on 127.0.0.1:{port} after {} s{}{}",
@@ -86,6 +96,24 @@ pub enum ProgramError {
     },
 }
 
+/// How a dump script has ended.
+#[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
+pub enum ScriptFailure {
+    /// It has exited with an error.
+    #[error("has failed, and nothing is lost; deploy another script, or --dump none")]
+    Failed,
+    /// It was killed after this time.
+    #[error(
+        "did not end within {} s, and nothing is lost; raise save_timeout_ms in [copy], or deploy \
+         another script",
+        .0.as_secs()
+    )]
+    TimedOut(Duration),
+    /// Its machine has killed one of its processes, or could not confine it.
+    #[error("was ended by its machine, and nothing is lost")]
+    Lost,
+}
+
 pub(crate) fn quote_output(output: &str) -> String {
     match output {
         "" => " (no output)".to_owned(),
@@ -114,6 +142,7 @@ impl ProgramError {
             Self::FewDescriptors(_) => "descriptors-few",
             Self::Start { .. } => "program-start",
             Self::Ended { .. } => "program-ended",
+            Self::Script { .. } => "dump-failed",
             Self::NotListening { .. } => "program-not-listening",
             Self::NotReady { .. } => "program-not-ready",
         }

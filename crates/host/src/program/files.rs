@@ -36,7 +36,7 @@ use rustix::fs::{
 use std::{
     fs::{self, File, Metadata, Permissions},
     io,
-    os::unix::fs::{PermissionsExt as _, symlink},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     thread::sleep,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -121,6 +121,14 @@ pub enum FilesError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A file cannot serve as a dump script.
+    #[error("the dump script {}: {reason}", path.display())]
+    Script {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// A version's options do not fit its image, or the running version.
     #[error("{0}")]
     Options(String),
@@ -140,6 +148,7 @@ impl FilesError {
             Self::Root { .. } => "program-root",
             Self::Image { .. } => "program-image",
             Self::EnvFile { .. } => "program-env-file",
+            Self::Script { .. } => "dump-script",
             Self::Options(_) => "program-options",
             Self::Busy(_) => "program-busy",
         }
@@ -225,6 +234,23 @@ pub(super) fn recreate(
         removed.and_then(|()| fs::create_dir_all(&folder)).map_err(FilesError::at(&folder))?;
     }
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
+}
+
+/// Empties the folders that no state keeps, because an overlay cannot be mounted twice.
+pub(super) fn clear_temporary(home: &Path) -> Result<(), FilesError> {
+    wait_for_previous(home)?;
+    for folder in [temporary(home), private(home)] {
+        let removed = remove_written(&folder);
+        removed.and_then(|()| fs::create_dir(&folder)).map_err(FilesError::at(&folder))?;
+    }
+    Ok(())
+}
+
+/// Returns the room that the files below a folder take, as far as they can be read.
+pub(super) fn bytes_in(folder: &Path) -> u64 {
+    let entries = list_entries(folder, false).unwrap_or_default();
+    let files = entries.iter().filter_map(|path| folder.join(path).symlink_metadata().ok());
+    files.map(|metadata| metadata.blocks() * 512).sum()
 }
 
 /// Makes the folders of the last run the spare, unless there is one. They must be disposable.

@@ -4,7 +4,7 @@ pub(super) mod exceptions;
 pub(super) mod readiness;
 
 use super::{
-    Mechanism, NoticeBoard, Preamble,
+    DumpRules, Mechanism, NoticeBoard, Preamble,
     files::file_times::{DatingRules, FileTimes},
     rules::{edition::Behaviour, mechanism::AGREED_HOME},
 };
@@ -32,6 +32,8 @@ pub struct ProgramPlan {
     pub root: Option<PathBuf>,
     /// The file with the first version's variables.
     pub env_file: Option<PathBuf>,
+    /// The first version's other inputs.
+    pub further: FurtherInputs,
     /// The files that earlier versions left. They are merged with `files`.
     pub inherits: Option<InheritedFiles>,
     /// The program's private folder, which holds everything that it writes.
@@ -103,6 +105,13 @@ impl ProgramPlan {
     }
 }
 
+/// Where the first version's databases come from.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct FurtherInputs {
+    /// The files with the dump scripts that are not built in.
+    pub scripts: Vec<PathBuf>,
+}
+
 /// The operator's settings for saving.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Saving {
@@ -112,11 +121,18 @@ pub struct Saving {
     pub keep_killed: Option<String>,
     /// Whether that is the plan's own version. It then goes on after the crash of a server.
     pub survives_crashes: bool,
+    /// How often the time for a dump script is doubled.
+    pub script_doublings: u32,
 }
 
 impl Default for Saving {
     fn default() -> Self {
-        Self { timeout: Duration::from_secs(60), keep_killed: None, survives_crashes: false }
+        Self {
+            timeout: Duration::from_secs(60),
+            keep_killed: None,
+            survives_crashes: false,
+            script_doublings: 0,
+        }
     }
 }
 
@@ -146,4 +162,6 @@ pub struct InheritedFiles {
     pub(crate) shipped: Option<PathBuf>,
     /// The outdated folder in the store that the start may use up.
     pub(crate) spare: Option<PathBuf>,
+    /// If the files are a dump, the scripts that load it.
+    pub(crate) loaders: Option<DumpRules>,
 }

@@ -1,5 +1,6 @@
 //! The rules under which a version runs. They are part of its hash.
 
+pub(crate) mod dumps;
 pub(crate) mod edition;
 pub(super) mod mechanism;
 pub(crate) mod preamble;

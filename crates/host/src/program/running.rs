@@ -3,57 +3,35 @@
 mod diagnosis;
 mod idle;
 pub(super) mod output;
+mod part;
 mod reachable;
+mod scripts;
 
 use super::{
-    Author, FilesError, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,
-    clock_file::ClockFile,
+    Author, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,
     files::{self, file_times::FileTimes},
-    messages::{GuardMessage, TracedProgram},
-    plan::{InheritedFiles, readiness},
+    messages::GuardMessage,
+    plan::readiness,
     port::ProgramPorts,
-    preload,
-    rules::{edition::Behaviour, mechanism::AGREED_PORT, preamble::ResponseRules},
-    sandbox::{
-        self, Sandbox, environment,
-        guard::{GuardedJob, ProcessRole},
-        launch,
-        stop::Stopped,
-    },
-    states::folder,
-    versions::{
-        self,
-        image::{ImageStart, OutsideWrites},
-    },
+    rules::preamble::ResponseRules,
+    sandbox::{guard::ProcessRole, stop::Stopped},
+    versions::ProgramVersions,
 };
-use crate::{
-    agreed::{self, AgreedError, AgreedValues, PreparedCommand},
-    text::quote_for_shell,
-};
-use output::ProgramOutput;
+use crate::agreed::{self, AgreedValues};
+use part::{Part, RunningPart};
 use quorate_client::Endpoint;
 use quorate_system::{Child, Restart};
 use quorate_types::{Digest, UnixMillis};
-use std::{
-    io,
-    path::{PathBuf, absolute},
-    process::Stdio,
-    time::Duration,
-};
+use std::{fmt::Display, io, process::Stdio, time::Duration};
 use tokio::{
     process::Command,
+    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
-use tracing::{debug, info};
+use tracing::info;
 
 /// How often a starting program is checked for readiness.
 const POLL_PERIOD: Duration = Duration::from_millis(20);
-
-/// How long the guard may take to stop the program before the replica kills both.
-const STOP_TIMEOUT: Duration = Duration::from_millis(2_500);
-
-/// How long a program whose files are kept may go on working before it gets `SIGTERM`.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a program may go on working after its start before it gets requests.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -63,111 +41,41 @@ const IMAGE_REST: Duration = Duration::from_millis(250);
 const IMAGE_SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl ProgramPlan {
-    /// Recreates the program's folder, and returns how to start the program in it.
-    fn prepare(&self) -> Result<(PreparedCommand, Option<ImageStart>), ProgramError> {
-        let (rules, line) = Preamble::split(&self.command).map_err(|error| {
+    /// Recreates the program's folder, and returns what runs in it.
+    fn prepare(&self) -> Result<Part, ProgramError> {
+        let (rules, _line) = Preamble::split(&self.command).map_err(|error| {
             ProgramError::Start { command: self.command.clone(), reason: error.to_string() }
         })?;
         rules.check_machine()?;
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
-        let time = self.agreed.as_ref().map(AgreedValues::start_time);
-        let store = versions::ProgramVersions::beside(&self.home);
+        let store = ProgramVersions::beside(&self.home);
         store.add_configured_inputs(self)?;
         let inputs = store.prepare_inputs(&self.command)?;
-        self.create_folder(time)?;
-        if let Some(image) = &inputs.image {
-            let last_files = self.inherits.as_ref().and_then(InheritedFiles::shipped);
-            image.fill_volumes(&self.home, time, last_files != self.files.as_deref())?;
-        }
+        self.create_folder(self.start_time())?;
         rules.check_folder(&self.home)?;
-        let shell_line = if inputs.image.is_some() { "" } else { line };
-        let mut prepared = self.load_modules(&rules, shell_line)?;
-        prepared.variables.extend(launch::pack(inputs.variables, &prepared.variables));
-        Ok((prepared, inputs.image))
+        Ok(Part::own(self.clone(), inputs))
     }
 
-    /// Writes the modules for the agreed values, and makes a command line load them.
-    fn load_modules(&self, rules: &Preamble, line: &str) -> Result<PreparedCommand, ProgramError> {
-        let Some(agreed) = &self.agreed else {
-            return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
-        };
-        let seen = files::agreed(self.seen_home());
-        let folder = files::agreed(&self.home);
-        let mut prepared = agreed.prepare_seen_at(&folder, &seen, line)?;
-        if rules.edition > 0 {
-            prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
-        }
-        if rules.has(Mechanism::Java) {
-            prepared = prepared.with_java_agent(&folder, &seen).map_err(FilesError::at(&folder))?;
-        }
-        if rules.has(Mechanism::Trace) {
-            prepared = prepared.under_tracer(&seen);
-            if rules.edition >= 3 {
-                agreed::use_traced_databases(&folder).map_err(FilesError::at(&folder))?;
-            }
-        } else if rules.edition > 0 {
-            let [folder, seen] = [&self.home, self.seen_home()].map(files::temporary);
-            prepared = prepared.counting_starts(&folder, &seen).map_err(FilesError::at(&folder))?;
-        }
-        Ok(prepared)
+    fn start_time(&self) -> Option<std::time::SystemTime> {
+        self.agreed.as_ref().map(AgreedValues::start_time)
     }
 
-    /// Returns how long the program may take to save and to start again.
+    /// Returns how long the program may take to save and to start again. A dump takes longer by
+    /// [`Self::dump_timeout`].
     #[must_use]
     pub fn switch_timeout(&self) -> Duration {
         let settling =
             if self.rules().image.is_some() { IMAGE_SETTLE_TIMEOUT } else { Duration::ZERO };
-        IDLE_TIMEOUT + self.saving.timeout + self.start_timeout + self.readiness.wait + settling
+        part::IDLE_TIMEOUT
+            + self.saving.timeout
+            + self.start_timeout
+            + self.readiness.wait
+            + settling
     }
 
-    /// Returns the messages that the tracer needs before the program starts.
-    fn tracer_start(&self, is_worker: bool) -> Result<Vec<GuardMessage>, AgreedError> {
-        let Some(agreed) = &self.agreed else { return Ok(vec![GuardMessage::Start(None)]) };
-        let seed = quorate_proof::sha256(agreed.start_seed.as_bytes());
-        let begin = (!is_worker).then_some(GuardMessage::Begin(seed, UnixMillis(agreed.start_ms)));
-        Ok(begin.into_iter().chain([GuardMessage::Start(Some(agreed.secret()?.secret))]).collect())
-    }
-
-    /// Returns what the tracer has to know, as far as it is equal at every start.
-    fn traced(&self, image: Option<&ImageStart>) -> TracedProgram {
-        let rules = self.rules();
-        let mut behaviour = Behaviour::of(&rules);
-        // Otherwise a crash just after an answer would stop every replay.
-        behaviour.ends_with_servers &= !self.saving.survives_crashes;
-        TracedProgram {
-            gate_port: self.gate_port,
-            is_sealed: self.author == Author::Rehearser,
-            own_ports: rules.own_ports.clone().unwrap_or_default(),
-            names_root: rules.root.is_some() && rules.edition >= 3,
-            edition: rules.edition,
-            behaviour,
-            edits_go: rules.has(Mechanism::Go),
-            stop_signal: image.map_or(libc::SIGTERM, |image| image.command.stop_signal),
-            state_folders: image.map(|image| image.folders.of_state()).unwrap_or_default(),
-            user: image.map(|image| image.user.clone()).unwrap_or_default(),
-            owners: image.and_then(|image| absolute(&image.owners).ok()).unwrap_or_default(),
-            ..TracedProgram::default()
-        }
-    }
-
-    /// Writes that library if the program needs it, and returns where the program sees it.
-    fn write_openssl_library(&self) -> io::Result<Option<PathBuf>> {
-        let rules = self.rules();
-        let has_agreed_bytes = rules.has(Mechanism::Trace) && self.agreed.is_some();
-        if !has_agreed_bytes || !Behaviour::of(&rules).agrees_openssl {
-            return Ok(None);
-        }
-        preload::write_openssl(&self.home)?;
-        Ok(Some(preload::openssl_path(self.seen_home())))
-    }
-
-    /// Replaces the placeholders in a command line.
-    fn expand(&self, command: &str, port: u16) -> String {
-        command
-            .replace("{port}", &port.to_string())
-            .replace("{i}", &self.number.to_string())
-            .replace("{dir}", &quote_for_shell(&files::work(self.seen_home()).to_string_lossy()))
+    fn start_error(&self, reason: &dyn Display) -> ProgramError {
+        ProgramError::Start { command: self.line().to_owned(), reason: reason.to_string() }
     }
 }
 
@@ -184,17 +92,9 @@ pub struct Program {
 
 #[derive(Debug)]
 struct RunningProgram {
-    command: String,
-    /// The port on which it believes that it listens.
-    seen_port: u16,
-    guard: Child,
+    own: RunningPart,
     /// Only a sealed program has one.
     relay: Option<Child>,
-    output: ProgramOutput,
-    _ports: ProgramPorts,
-    _system_watch: Option<std::sync::mpsc::Sender<()>>,
-    is_traced: bool,
-    clock_file: Option<ClockFile>,
     /// Whether the last announcement was that of unordered reads.
     is_reading: bool,
     /// Whether the tracer was last told that the program replays nothing.
@@ -202,7 +102,6 @@ struct RunningProgram {
     response_rules: ResponseRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
-    outside_writes: Option<OutsideWrites>,
 }
 
 impl Program {
@@ -233,22 +132,41 @@ impl Program {
 
     /// Does the part of a restart that writes files. Returns the port that the program gets.
     pub(crate) async fn launch(&mut self) -> Result<u16, ProgramError> {
+        let part = self.prepare().await?;
+        self.load_dump(&part).await?;
+        let rules = self.plan.rules();
+        let response_rules =
+            ResponseRules::of(&rules).map_err(|reason| self.plan.start_error(&reason))?;
+        let prepared = self.in_background(move |_plan| part.prepare()).await?;
+        let ports = ProgramPorts::claim(&rules, self.is_worker);
+        let ports = ports.map_err(|error| self.plan.start_error(&error))?;
+        let port = ports.main.number();
+        let file_times = self.plan.watch_times(self.plan.start_time());
+        let own = prepared.start(ports, self.is_worker).await?;
+        let relay = self.start_relay(&own.guard, port);
+        self.running = Some(RunningProgram {
+            own,
+            relay: relay.map_err(|error| self.plan.start_error(&error))?,
+            is_reading: false,
+            is_live: false,
+            response_rules,
+            file_times,
+        });
+        self.was_called = false;
+        Ok(port)
+    }
+
+    async fn prepare(&mut self) -> Result<Part, ProgramError> {
         self.stop().await;
+        self.in_background(ProgramPlan::prepare).await
+    }
+
+    async fn in_background<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ProgramPlan) -> Result<T, ProgramError> + Send + 'static,
+    ) -> Result<T, ProgramError> {
         let plan = self.plan.clone();
-        let prepared = tokio::task::spawn_blocking(move || plan.prepare()).await;
-        let (prepared, image) = prepared.map_err(|error| self.start_error(&error))??;
-        let ports = ProgramPorts::claim(&self.plan.rules(), self.is_worker);
-        let ports = ports.map_err(|error| self.start_error(&error))?;
-        let number = ports.main.number();
-        let messages = self.plan.tracer_start(self.is_worker)?;
-        let mut running = self
-            .spawn(&prepared, image.as_ref(), ports)
-            .map_err(|error| self.start_error(&error))?;
-        for message in messages {
-            running.tell_tracer(message).await;
-        }
-        (self.running, self.was_called) = (Some(running), false);
-        Ok(number)
+        spawn_blocking(move || work(&plan)).await.map_err(|error| self.plan.start_error(&error))?
     }
 
     /// Waits until a launched program is ready. Returns where it listens.
@@ -258,7 +176,7 @@ impl Program {
         let endpoint = self.wait_for_port(port, deadline).await?;
         self.wait_until_ready(deadline).await?;
         // What it draws for the connection that found its port must precede the first request.
-        if let Some(guard) = self.running.as_ref().and_then(|running| running.guard.pid())
+        if let Some(guard) = self.running.as_ref().and_then(|running| running.own.guard.pid())
             && self.plan.rules().has(Mechanism::Trace)
         {
             if self.plan.rules().image.is_some() {
@@ -291,12 +209,10 @@ impl Program {
         if let Some(file_times) = &mut running.file_times {
             file_times.begin_request(Duration::from_millis(time.0));
         }
-        if let Some(Err(error)) = running.outside_writes.as_mut().map(OutsideWrites::on_request) {
-            debug!(%error, "writes outside the volumes are not noticed yet");
-        }
+        running.own.on_request();
         let is_reading = matches!(message, GuardMessage::BeginReads(..));
         if std::mem::replace(&mut running.is_reading, is_reading) != is_reading
-            && !running.is_traced
+            && !running.own.is_traced
         {
             agreed::set_counting(&files::temporary(&self.plan.home), !is_reading);
         }
@@ -335,21 +251,20 @@ impl Program {
     /// Returns the error if the program has exited by itself.
     pub fn try_wait(&mut self) -> Option<ProgramError> {
         let running = self.running.as_mut()?;
-        running.guard.has_exited().then(|| running.exit_error())
+        running.own.guard.has_exited().then(|| running.own.exit_error())
     }
 
     /// Waits until the program exits by itself. Never returns if it is not running.
     pub async fn wait(&mut self) -> ProgramError {
         let Some(running) = &mut self.running else { return std::future::pending().await };
-        running.guard.wait().await;
-        running.exit_error()
+        running.own.guard.wait().await;
+        running.own.exit_error()
     }
 
     /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
     pub async fn stop(&mut self) {
         let Some(running) = &mut self.running else { return };
-        // If the guard hangs and is killed, the sandbox's init stops the program.
-        running.guard.stop_guard(STOP_TIMEOUT).await;
+        running.own.stop().await;
         // The handle was kept until now, so a later stop completes a cancelled one.
         self.running = None;
     }
@@ -363,137 +278,29 @@ impl Program {
     ) -> (Stopped, String) {
         self.set_live(true).await;
         let Some(running) = &mut self.running else { return (Stopped::Clean, String::new()) };
-        if let Some(guard) = running.guard.pid() {
-            idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
-        }
-        let (mut file_times, time) = (running.file_times.take(), Duration::from_millis(time.0));
-        file_times.iter_mut().for_each(|it| it.begin_request(time));
-        let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
-        // The write fails only if the guard has exited already.
-        let _ = running.guard.write_input(&GuardMessage::Save { grace_ms }.encode()).await;
-        running.guard.stop_guard(STOP_TIMEOUT + grace).await;
-        file_times.iter_mut().for_each(|it| it.begin_request(time));
-        let stopped = match std::fs::read(files::lock(&self.plan.home)).as_deref() {
-            Ok([number]) => Stopped::from_number((*number).into()),
-            _ => Stopped::Killed,
+        running.own.wait_until_idle().await;
+        let mut file_times = running.file_times.take();
+        let mut date_files = || {
+            if let Some(file_times) = &mut file_times {
+                file_times.begin_request(Duration::from_millis(time.0));
+            }
         };
-        let output =
-            if stopped == Stopped::Clean { String::new() } else { running.output.final_lines() };
+        date_files();
+        let outcome = running.own.stop_after_saving(grace).await;
+        date_files();
         self.running = None;
-        (stopped, output)
+        outcome
     }
 
     fn guard_id(&self) -> Option<i32> {
-        self.running.as_ref()?.guard.pid().map(u32::cast_signed)
+        self.running.as_ref()?.own.guard.pid().map(u32::cast_signed)
     }
 
-    fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {
-        ProgramError::Start { command: self.plan.line().to_owned(), reason: reason.to_string() }
-    }
-
-    fn spawn(
-        &self,
-        prepared: &PreparedCommand,
-        image: Option<&ImageStart>,
-        claimed: ProgramPorts,
-    ) -> io::Result<RunningProgram> {
-        let (plan, rules) = (&self.plan, self.plan.rules());
-        let response_rules = ResponseRules::of(&rules).map_err(io::Error::other)?;
-        let is_traced = rules.has(Mechanism::Trace);
-        let usual_port = if is_traced { AGREED_PORT } else { claimed.main.number() };
-        let port = image.map_or(usual_port, |image| image.port);
-        image.iter().try_for_each(|image| image.command.restore_stop_signal())?;
-        let sandbox = Sandbox::of(plan, &claimed, image.map(|image| image.folders.clone()))?;
-        let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
-        // The file's mapping would move fixed addresses, unless every machine allows it.
-        let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
-        let clock_file = is_fast.then(|| ClockFile::create(&rules)).and_then(Result::ok);
-        let has_library = clock_file.is_some()
-            && rules.edition >= preload::EDITION_MIN
-            && preload::write(&plan.home).is_ok();
-        let system_watch = match &plan.system {
-            Some(watch) if is_traced => Some(watch.start(plan)?),
-            _ => None,
-        };
-        let traced = is_traced.then(|| TracedProgram {
-            port: claimed.main.number(),
-            seen_port: port,
-            spare_ports: claimed.spares(),
-            folders,
-            clock_file: clock_file.as_ref().map(ClockFile::path),
-            opened: system_watch.is_some().then(|| files::opened(&plan.home)),
-            ..plan.traced(image)
-        });
-        let job = GuardedJob {
-            line: plan.expand(&prepared.command, port),
-            image: image.map(|image| image.command.clone()),
-            library: has_library.then(|| preload::path(plan.seen_home())),
-            openssl_library: plan.write_openssl_library()?,
-            lock: files::lock(&plan.home),
-            descriptors: rules.descriptors(),
-            umask: rules.folder.then_some(folder::UMASK),
-            traced,
-            has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
-            signals_daemons: rules.edition > 0,
-            behaviour: Behaviour::of(&rules),
-        };
-        let file_times = plan.watch_times(plan.agreed.as_ref().map(AgreedValues::start_time));
-        let (guard, output) =
-            self.start_guard(&ProcessRole::Guard(job, sandbox), prepared, port)?;
-        let command =
-            if image.is_some() { plan.line().into() } else { plan.expand(plan.line(), port) };
-        Ok(RunningProgram {
-            command,
-            seen_port: port,
-            relay: self.start_relay(&guard, &claimed)?,
-            guard,
-            output,
-            _ports: claimed,
-            _system_watch: system_watch,
-            is_traced,
-            clock_file,
-            is_reading: false,
-            is_live: false,
-            response_rules,
-            file_times,
-            outside_writes: image
-                .map(|image| OutsideWrites::new(&plan.home, &image.root, plan.notices.clone())),
-        })
-    }
-
-    fn start_guard(
-        &self,
-        role: &ProcessRole,
-        prepared: &PreparedCommand,
-        port: u16,
-    ) -> io::Result<(Child, ProgramOutput)> {
-        let (plan, rules) = (&self.plan, self.plan.rules());
-        let (reader, writer) = io::pipe()?;
-        let mut command = Command::from(role.command()?);
-        command
-            .env_clear()
-            .envs(environment::variables(plan.seen_home(), port, &rules))
-            .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
-            .envs(plan.variables.iter().map(|(name, value)| (name, value)))
-            .current_dir(files::work(&plan.home))
-            .stdout(writer.try_clone()?)
-            .stderr(writer);
-        let guard = Child::start_guard(&mut command)?;
-        let text = plan.readiness.output.as_deref().unwrap_or_default();
-        let output = ProgramOutput::follow_and_search(
-            reader,
-            files::log(&plan.home),
-            text,
-            plan.notices.clone(),
-        )?;
-        Ok((guard, output))
-    }
-
-    fn start_relay(&self, guard: &Child, ports: &ProgramPorts) -> io::Result<Option<Child>> {
+    fn start_relay(&self, guard: &Child, port: u16) -> io::Result<Option<Child>> {
         let (Author::Rehearser, Some(guard)) = (self.plan.author, guard.pid()) else {
             return Ok(None);
         };
-        let role = ProcessRole::Relay { guard, port: ports.main.number() };
+        let role = ProcessRole::Relay { guard, port };
         let mut command = Command::from(role.command()?);
         command.env_clear().stdout(Stdio::null()).stderr(Stdio::null());
         Child::start(&mut command, Restart::NEVER).map(Some)
@@ -512,14 +319,14 @@ impl Program {
             }
             let relay = self.running.as_mut().and_then(|running| running.relay.as_mut());
             if relay.is_some_and(Child::has_exited) {
-                return Err(self.start_error(&"the relay into its network has ended"));
+                return Err(self.plan.start_error(&"the relay into its network has ended"));
             }
             if let Some(address) = search.attempt(port).await {
                 let endpoint = Endpoint::parse(&address.to_string());
-                return endpoint.map_err(|error| self.start_error(&error));
+                return endpoint.map_err(|error| self.plan.start_error(&error));
             }
             if Instant::now() >= deadline {
-                let port = self.running.as_ref().map_or(port, |running| running.seen_port);
+                let port = self.running.as_ref().map_or(port, |running| running.own.seen_port);
                 let (command, after, output) = self.give_up().await;
                 let image_port = self.other_port_of_image();
                 return Err(ProgramError::NotListening {
@@ -543,7 +350,7 @@ impl Program {
     }
 
     async fn wait_until_ready(&mut self, deadline: Instant) -> Result<(), ProgramError> {
-        while self.running.as_ref().is_some_and(|running| !running.output.has_found_text()) {
+        while self.running.as_ref().is_some_and(|running| !running.own.output.has_found_text()) {
             if let Some(error) = self.try_wait() {
                 return Err(error);
             }
@@ -559,7 +366,11 @@ impl Program {
 
     /// Stops a program that took too long. Returns its command line, timeout and last output.
     async fn give_up(&mut self) -> (String, Duration, String) {
-        let output = self.running.as_ref().map(|it| it.output.last_lines()).unwrap_or_default();
+        let output = self
+            .running
+            .as_ref()
+            .map(|running| running.own.output.last_lines())
+            .unwrap_or_default();
         self.stop().await;
         (self.plan.line().to_owned(), self.plan.start_timeout, output)
     }
@@ -567,18 +378,6 @@ impl Program {
 
 impl RunningProgram {
     async fn tell_tracer(&mut self, message: GuardMessage) {
-        self.clock_file.iter_mut().for_each(|it| it.follow(message));
-        if self.is_traced {
-            // The write fails only if the guard has exited, which the next call reports.
-            let _ = self.guard.write_input(&message.encode()).await;
-        }
-        if self.clock_file.as_ref().is_some_and(|it| it.publish().is_err()) {
-            // The program would keep an old time.
-            self.guard.kill_group();
-        }
-    }
-
-    fn exit_error(&self) -> ProgramError {
-        ProgramError::Ended { command: self.command.clone(), output: self.output.final_lines() }
+        self.own.tell_tracer(message).await;
     }
 }

@@ -27,6 +27,7 @@
 //!    A reader of a folder that is replaced gets an error or a wrong hash.
 //! 3. Every offered state can be read, and has the hash in its name.
 //! 4. Files that served stay until a replay has matched.
+//! 5. Raw files stay until the log has a call after their dump (`dumps`).
 //!
 //! They also hold after a kill between any two changes of files (`tests/model/stops.rs`).
 //!
@@ -41,6 +42,9 @@
 //! | `remove_kept`, `remove_older_states` | a folder without a `note` | 1, 4 |
 //! | `switch` | the `note` of unchanged files, for a later one | 1 |
 //! | `commit_folder`, `commit_file` | what a fetched state of the same entry replaces | 1, 3 |
+//! | `commit_dump` | the raw files of the dump before the last | 5 |
+//! | `drop_pending_dump` | a dump that does not count | its raw files |
+//! | `drop_doubted_files` | raw files from which a replay differed | a state of that entry |
 //! | `repack` | the newest folder of a doctor's trial | its packed copy |
 //! | `distrust` | the `note` of a folder in which a file changed | an older, vouched state |
 //! | `set_damaged_states_aside` | nothing: it renames what lacks its hash | 3 |
@@ -52,10 +56,12 @@ mod backup;
 mod bug;
 mod damage;
 mod dropped;
+mod dumps;
 pub(super) mod folder;
 mod hashes;
 mod install;
 pub(crate) mod kept_layer;
+mod manifest;
 mod packed;
 mod repair;
 mod retire;
@@ -69,6 +75,7 @@ mod switch;
 pub use backup::{CopiedVersions, OpenState, StateFile};
 pub(crate) use dropped::StrandedFiles;
 pub use dropped::{CarriedFiles, DataPaths, DroppedFiles};
+pub use dumps::DumpCause;
 pub use quorate_replica::checkpoints::PackedState;
 pub(crate) use scratch::ScratchFiles;
 pub use start::LastSwitch;
@@ -83,6 +90,7 @@ use super::{
 };
 use crate::text::parse_digest;
 use kept_layer::KeptLayer;
+use manifest::{Form, Manifest, read_manifest, write_manifest};
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
 use quorate_rollup::units::Position;
 use quorate_system::{
@@ -99,13 +107,18 @@ use std::{
     path::{Path, PathBuf},
     sync::Mutex,
 };
-use switch::{Manifest, read_manifest, write_manifest};
 
 /// The prefix of the folders of kept states.
 const KEPT_PREFIX: &str = "kept-";
 
 /// Held while a state is committed, because a fetch and a switch may fill the same folder.
 static COMMITTING: Mutex<()> = Mutex::new(());
+
+/// Held while a state is hashed.
+static HASHING: Mutex<()> = Mutex::new(());
+
+/// The prefix of the layouts of raw states, which are not offered.
+const RAW_PREFIX: &str = "raw-";
 
 /// The prefix of the file names, which have the form `state-ENTRY-HASH`.
 const STATE_PREFIX: &str = "state-";
@@ -158,6 +171,8 @@ impl KeptStates {
     /// starts, before it fetches anything.
     pub(crate) fn remove_unfinished(&self) {
         self.store.remove_unfinished();
+        // The next dump removes a leftover.
+        let _ = self.drop_pending_dump();
     }
 
     /// Creates a sequencer's store, or removes what a crash left in it.
@@ -172,10 +187,15 @@ impl KeptStates {
     fn newest(&self) -> Option<(Manifest, PathBuf)> {
         let with_manifest =
             self.all_kept().filter_map(|folder| Some((read_manifest(&folder)?, folder)));
-        with_manifest.max_by_key(|(manifest, _)| manifest.next)
+        with_manifest.max_by_key(|(manifest, _)| manifest.rank())
     }
 
     fn all_kept(&self) -> impl Iterator<Item = PathBuf> + '_ {
+        self.kept_folders().filter(|folder| !dumps::is_pending(folder))
+    }
+
+    /// Also returns a pending dump.
+    fn kept_folders(&self) -> impl Iterator<Item = PathBuf> + '_ {
         self.store
             .names()
             .filter(|name| name.starts_with(KEPT_PREFIX))
@@ -221,18 +241,19 @@ impl KeptStates {
         states
     }
 
-    /// Returns the states whose layouts name a folder. There are several if the program executed
-    /// nothing between them. A layout that cannot be read now is an error, because it may name it.
-    pub(super) fn states_in(&self, folder: &Path) -> io::Result<Vec<PackedState>> {
-        let mut states = Vec::new();
+    /// Returns the layouts that name a folder, with their states. There are several if the program
+    /// executed nothing between them. One that cannot be read now is an error, as it may name it.
+    fn layouts_of(&self, folder: &Path) -> io::Result<Vec<(PackedState, PathBuf)>> {
+        let mut layouts = Vec::new();
         for entry in fs::read_dir(self.path())? {
-            let entry = entry?;
-            if let Some((next, digest)) = entry.file_name().to_str().and_then(parse_name)
-                && is_layout(&entry.path())
+            let path = entry?.path();
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if let Some((next, digest)) = parse_name(&name.replacen(RAW_PREFIX, STATE_PREFIX, 1))
+                && is_layout(&path)
             {
-                match Layout::open(&entry.path(), self.path()) {
+                match Layout::open(&path, self.path()) {
                     Ok(layout) if layout.folder == folder => {
-                        states.push(PackedState { next, digest, bytes: layout.bytes() })
+                        layouts.push((PackedState { next, digest, bytes: layout.bytes() }, path))
                     }
                     Err(error) if error.kind() != io::ErrorKind::InvalidData => {
                         ignore_not_found(Err(error))?
@@ -241,12 +262,18 @@ impl KeptStates {
                 }
             }
         }
-        Ok(states)
+        Ok(layouts)
+    }
+
+    /// Returns those of these states that are offered.
+    pub(super) fn states_in(&self, folder: &Path) -> io::Result<Vec<PackedState>> {
+        let mut layouts = self.layouts_of(folder)?;
+        layouts.retain(|(state, path)| *path == self.layout_path(state.next, &state.digest));
+        Ok(layouts.into_iter().map(|(state, _path)| state).collect())
     }
 
     pub(super) fn forget_states_in(&self, folder: &Path) -> io::Result<()> {
-        for state in self.states_in(folder)? {
-            let path = self.layout_path(state.next, &state.digest);
+        for (_state, path) in self.layouts_of(folder)? {
             ignore_not_found(fs::remove_file(&path)).and_then(|()| sync_parent(&path))?;
         }
         Ok(())
@@ -268,20 +295,35 @@ impl KeptStates {
 
     /// Hashes the state that was kept last and stores its layout, unless that was done before.
     pub fn pack_newest(&self) -> Result<(), FilesError> {
-        self.pack_newest_into(self.path()).map(drop)
+        let _hashing = locked(&HASHING);
+        let Some((manifest, folder)) = self.newest() else { return Ok(()) };
+        if self.may_be_raw(&manifest, &folder) {
+            return Ok(());
+        }
+        if !self.is_raw(&manifest) {
+            return self.pack_into((manifest, folder), self.path(), STATE_PREFIX).map(drop);
+        }
+        let layouts = self.layouts_of(&folder).map_err(FilesError::at(&folder))?;
+        if layouts.iter().all(|(state, _path)| state.next < manifest.next) {
+            self.pack_into((manifest, folder), self.path(), RAW_PREFIX)?;
+        }
+        Ok(())
     }
 
-    /// Stores the layout in `to`, and opens the state.
-    fn pack_newest_into(&self, to: &Path) -> Result<Option<(PackedState, StateBytes)>, FilesError> {
-        let Some((manifest, folder)) = self.newest() else { return Ok(None) };
+    /// Stores a state's layout in `to`, and opens the state, unless it is offered already.
+    fn pack_into(
+        &self,
+        (manifest, folder): (Manifest, PathBuf),
+        to: &Path,
+        prefix: &str,
+    ) -> Result<Option<(PackedState, StateBytes)>, FilesError> {
         if self.offered().iter().any(|state| state.next >= manifest.next) {
             return Ok(None);
         }
         let (_lock, to_error) = (lock_folder(&folder)?, FilesError::at(&folder));
         let (digest, layout) =
             self.hash_folder(&folder, &manifest, to == self.path()).map_err(&to_error)?;
-        let path = self.layout_path(manifest.next, &digest);
-        let path = to.join(path.file_name().unwrap_or_default());
+        let path = to.join(format!("{prefix}{}-{digest}.{LAYOUT_EXTENSION}", manifest.next));
         let layout = write(&path, layout)
             .and_then(|()| Layout::open(&path, self.path()))
             .map_err(FilesError::at(&path))?;
@@ -385,13 +427,16 @@ impl KeptStates {
         let _committing = locked(&COMMITTING);
         prepare()?;
         // The instance may have recovered during the fetch, and be starting from its own state.
-        if self.has_reached(manifest.next) {
+        if self.newest().is_some_and(|(newest, _)| newest.rank() >= manifest.rank()) {
             remove(&folder)?;
         } else {
             self.commit_folder(&folder, &manifest)?;
         }
         // The file comes last, because a replica that has it does not fetch the state again.
         self.commit_file(&file, manifest.next, &state.digest)?;
+        if manifest.form == Form::Dump {
+            self.retire_unused()?;
+        }
         Ok(true)
     }
 
@@ -454,9 +499,11 @@ impl KeptStates {
     /// Turns an unpacked folder into a kept state.
     fn commit_folder(&self, folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
         // A switch may have reused an older folder for the state that this one replaces.
-        let same = self.newest().filter(|(newest, _)| newest.next == manifest.next);
-        let to =
-            same.map_or(self.path().join(format!("{KEPT_PREFIX}{}", manifest.next)), |it| it.1);
+        let to = match self.newest() {
+            Some((newest, reused)) if newest.rank() == manifest.rank() => reused,
+            _ if manifest.form == Form::Dump => self.dump_folder(manifest.next),
+            _ => self.path().join(format!("{KEPT_PREFIX}{}", manifest.next)),
+        };
         write_manifest(folder, manifest)?;
         sync_all(folder).map_err(FilesError::at(&to))?;
         if !to.join("note").try_exists().map_err(FilesError::at(&to))? {

@@ -13,7 +13,7 @@ use super::{
 };
 use quorate_gateway::ProgramWarning;
 use quorate_system::{
-    files::{make_folder, rename, sync_parent},
+    files::{ignore_not_found, make_folder, rename, sync_parent},
     locked,
 };
 use rustix::{
@@ -62,6 +62,12 @@ impl StoreFolder {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let folder = self.0.join(format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed)));
         files::remove_written(&folder).and(Ok(folder))
+    }
+
+    /// Removes a folder, if it exists, so that a kill leaves no part of it under its name.
+    pub(super) fn remove_at_once(&self, folder: &Path) -> io::Result<()> {
+        let moved = self.unfinished_folder()?;
+        ignore_not_found(fs::rename(folder, &moved)).and_then(|()| files::remove_written(&moved))
     }
 
     /// Removes the partial versions and states that a crash left.

@@ -27,10 +27,12 @@ pub(super) mod linked;
 mod rollback;
 pub(super) mod root;
 mod rules;
+pub(super) mod scripts;
 pub(super) mod system_record;
 mod untrusted;
 
 pub use first::VersionHashes;
+pub(super) use inputs::PreparedInputs;
 pub use root::stored::StoredRoots;
 pub use rules::Hints;
 

@@ -7,7 +7,7 @@ use super::{
     routes::DiscardedRoutes,
     verdict::{Fault, FaultKind, Verdict},
 };
-use crate::program::quote_for_shell;
+use crate::{CheckpointKind, program::quote_for_shell};
 use quorate_system::files::{ignore_not_found, write};
 use quorate_types::Index;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ const PROBES_MAX: usize = 32;
 /// A fault that a rehearsal has found, and that has not been seen to end.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Hold {
-    /// The first entry after the last switch. The next switch ends the hold.
+    /// The first entry after the last switch, or dump. The next one ends the hold.
     since: u64,
     /// The fault.
     pub fault: Fault,
@@ -36,16 +36,19 @@ pub struct Hold {
     passes: u8,
 }
 
-fn path_in(data: &Path) -> PathBuf {
-    data.join("checkpoint-hold")
+fn path_in(data: &Path, kind: CheckpointKind) -> PathBuf {
+    data.join(match kind {
+        CheckpointKind::Plain => "checkpoint-hold",
+        CheckpointKind::Dump => "dump-hold",
+    })
 }
 
 impl Hold {
     /// Reads the hold in a data folder, unless the switch before `since` has ended it. A damaged
     /// file still holds.
     #[must_use]
-    pub fn read(data: &Path, since: Index) -> Option<Self> {
-        let bytes = match fs::read(path_in(data)) {
+    pub fn read(data: &Path, kind: CheckpointKind, since: Index) -> Option<Self> {
+        let bytes = match fs::read(path_in(data, kind)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             read => read.unwrap_or_default(),
         };
@@ -63,10 +66,10 @@ impl Hold {
     }
 
     /// Stores a hold durably, or removes the stored one.
-    pub fn store(hold: Option<&Self>, data: &Path) -> io::Result<()> {
+    pub fn store(hold: Option<&Self>, data: &Path, kind: CheckpointKind) -> io::Result<()> {
         match hold {
-            Some(hold) => write(&path_in(data), serde_json::to_vec(hold)?),
-            None => ignore_not_found(fs::remove_file(path_in(data))),
+            Some(hold) => write(&path_in(data, kind), serde_json::to_vec(hold)?),
+            None => ignore_not_found(fs::remove_file(path_in(data, kind))),
         }
     }
 
@@ -98,6 +101,20 @@ impl Hold {
     #[must_use]
     pub fn is_discarded(&self, discarded: &DiscardedRoutes) -> bool {
         self.fault.routes.iter().all(|route| discarded.covers(route))
+    }
+
+    /// Like [`Self::reason`], for a hold of dumps.
+    #[must_use]
+    pub fn reason_against_dump(&self) -> String {
+        let Fault { kind, text, routes, .. } = &self.fault;
+        if *kind != FaultKind::LostData {
+            return format!("the program does not start from its dump: {text}");
+        }
+        format!(
+            "after a dump, {text}. Deploy a script that saves that, or give it up: set discard = {} \
+             in [copy]",
+            serde_json::json!(routes)
+        )
     }
 
     /// Says what happens, and how to go on. It may end with the program's output.
@@ -146,7 +163,7 @@ fn merge(mut earlier: Fault, later: Fault) -> Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rehearsal::Pass;
+    use crate::{CheckpointKind::Plain, rehearsal::Pass};
 
     const SINCE: Index = Index(40);
 
@@ -186,14 +203,14 @@ mod tests {
     fn a_hold_outlasts_a_restart_and_damage_but_not_a_switch() {
         let data = tempfile::tempdir().unwrap();
         let hold = after([lost("/cart")]);
-        Hold::store(hold.as_ref(), data.path()).unwrap();
-        assert_eq!(Hold::read(data.path(), SINCE), hold);
+        Hold::store(hold.as_ref(), data.path(), Plain).unwrap();
+        assert_eq!(Hold::read(data.path(), Plain, SINCE), hold);
         // A replica whose instance does not start knows no switch.
-        assert!(Hold::read(data.path(), Index(1)).unwrap().applies_after(SINCE));
-        assert_eq!(Hold::read(data.path(), SINCE.next()), None);
-        fs::write(path_in(data.path()), "{").unwrap();
-        assert!(Hold::read(data.path(), SINCE).is_some());
-        Hold::store(None, data.path()).unwrap();
-        assert_eq!(Hold::read(data.path(), SINCE), None);
+        assert!(Hold::read(data.path(), Plain, Index(1)).unwrap().applies_after(SINCE));
+        assert_eq!(Hold::read(data.path(), Plain, SINCE.next()), None);
+        fs::write(path_in(data.path(), Plain), "{").unwrap();
+        assert!(Hold::read(data.path(), Plain, SINCE).is_some());
+        Hold::store(None, data.path(), Plain).unwrap();
+        assert_eq!(Hold::read(data.path(), Plain, SINCE), None);
     }
 }

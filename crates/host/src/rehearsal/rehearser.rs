@@ -8,7 +8,7 @@ use super::{
     verdict::{Fault, Verdict},
 };
 use crate::{
-    CallHistory, CallRules, InstanceMetrics,
+    CallHistory, CallRules, CheckpointKind, InstanceMetrics,
     program::{
         ProgramPlan,
         states::{ScratchFiles, StartPoint},
@@ -87,11 +87,13 @@ impl<D: Disk> Rehearser<D> {
     /// rehearsal of a deployment has ended it.
     pub async fn checkpoint(
         &self,
+        kind: CheckpointKind,
         discarded: DiscardedRoutes,
         earlier: Option<&Fault>,
     ) -> Option<Verdict> {
         let earlier = earlier.map(|fault| fault.evidence.clone()).unwrap_or_default();
-        let change = Change { discarded, earlier, ..Change::default() };
+        let asks_dump = kind == CheckpointKind::Dump;
+        let change = Change { asks_dump, discarded, earlier, ..Change::default() };
         tokio::select! {
             biased;
             () = self.deployment_waits.notified() => None,
@@ -220,6 +222,7 @@ impl<D: Disk> RehearsalParts<D> {
             old: last.version,
             new,
             is_new_version: change.is_new_version,
+            asks_dump: change.asks_dump,
             files: ScratchFiles::new(&self.plan, last, (end, time))
                 .map_err(|error| error.to_string())?,
             lessons: locked(&self.instance.first.lessons).clone(),

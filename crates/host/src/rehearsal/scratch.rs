@@ -9,7 +9,7 @@ use crate::{
     CallHistory, CallRules, DiskMargin, PAUSE_MAX, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     call::instance::SLOW_TIMEOUT_FACTOR,
     program::{
-        Notice, Program, ProgramError,
+        Notice, Program, ProgramError, ProgramPlan, ScriptFailure,
         sandbox::{NOT_CONFINED, stop::Stopped},
         states::ScratchFiles,
     },
@@ -45,6 +45,7 @@ pub(super) struct Scratch<'a, D> {
     pub(super) old: Digest,
     pub(super) new: Digest,
     pub(super) is_new_version: bool,
+    pub(super) asks_dump: bool,
     pub(super) lessons: ReplayLessons,
     pub(super) running: Option<Running>,
 }
@@ -72,6 +73,24 @@ impl<D> Scratch<'_, D> {
         }
     }
 
+    /// Replaces the saved files with their dump, if the switch would. The old version then loads
+    /// that too, so whatever a script leaves out is judged as strictly as at a checkpoint.
+    async fn dump_if_due(&mut self) -> Result<(), Setback> {
+        let Some((writer, scripts)) = self.files.due_for(self.new, self.asks_dump) else {
+            return Ok(());
+        };
+        let mut program = Program::new(self.check_room(self.files.plan_of_saved(writer))?);
+        let saved = program.save_dump(&scripts).await;
+        saved.map_err(|error| blame(&error, true, &program))?;
+        self.files.keep_dump(scripts).map_err(doubt)
+    }
+
+    fn check_room(&self, plan: Option<ProgramPlan>) -> Result<ProgramPlan, Setback> {
+        let plan = plan.ok_or_else(|| doubt("a version is missing"))?;
+        let has_room = self.disk.has_room_for(ScratchFiles::bytes_of(&plan));
+        if has_room { Ok(plan) } else { Err(doubt(NO_ROOM)) }
+    }
+
     fn version(&self, side: Side) -> Digest {
         match side {
             Side::Old => self.old,
@@ -88,6 +107,9 @@ fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> 
     }
     match error {
         ProgramError::Ended { output, .. } if !output.contains(NOT_CONFINED) => {
+            Setback::Failure(error.to_string())
+        }
+        ProgramError::Script { failure, .. } if *failure != ScriptFailure::Lost => {
             Setback::Failure(error.to_string())
         }
         ProgramError::NotListening { .. } | ProgramError::NotReady { .. }
@@ -108,18 +130,20 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         self.stop().await;
         let plan = match origin {
             Origin::LastState => self.files.plan_of_last(),
-            Origin::Saved(side) => self.files.plan_of_saved(self.version(side)),
+            Origin::Saved(side) => {
+                self.dump_if_due().await?;
+                self.files.plan_of_saved(self.version(side))
+            }
             Origin::Empty(side) => self.files.plan_of_empty(self.version(side)),
         };
-        let mut plan = plan.ok_or_else(|| doubt("a version is missing"))?;
-        if !self.disk.has_room_for(ScratchFiles::bytes_of(&plan)) {
-            return Err(doubt(NO_ROOM));
-        }
-        let deadline = Instant::now() + plan.start_timeout;
+        let mut plan = self.check_room(plan)?;
+        let start_timeout = plan.start_timeout;
         // The live instance competes with it.
         plan.start_timeout *= 2;
         let mut program = Program::new(plan);
-        let started = program.restart().await;
+        let launched = program.launch().await;
+        let deadline = Instant::now() + start_timeout;
+        let started = async { program.wait_until_started(launched?).await }.await;
         // The running version has started in time before, so then only the machine is slow.
         let endpoint = started.map_err(|error| blame(&error, self.is_new_version, &program))?;
         let client = ServiceInstance::new(endpoint, self.rules.clone());

@@ -32,6 +32,8 @@ const UNWRITTEN: &str = "answers as if clients had not written to it";
 #[derive(Clone, Debug, Default)]
 pub(super) struct Change {
     pub(super) is_new_version: bool,
+    /// Whether a checkpoint is to be a dump. Every deployment is one.
+    pub(super) asks_dump: bool,
     /// Then a token may end because its key has changed.
     pub(super) has_new_variables: bool,
     pub(super) discarded: DiscardedRoutes,

@@ -12,6 +12,8 @@
 //! 3. The checkpoint follows the slot in which the voters become a quorum of that epoch, unless
 //!    that slot decides a deployment.
 //! 4. Votes count only under a version that has an interval.
+//! 5. A vote for a dump has another hash. A quorum of those makes the checkpoint a dump. They also
+//!    count for a plain checkpoint, once a correct member has voted for that.
 //!
 //! So f replicas can neither force a checkpoint nor hold one back. In every edition, a split or a
 //! recovery restarts a program that has an interval.
@@ -22,10 +24,19 @@ use crate::{
 };
 use quorate_proof::{ChainRules, Policy, sha256};
 use quorate_replica::{deploy, epochs::committee_of, instance::FIRST_INDEX};
-use quorate_types::{Acceptance, Digest, Exchange, Index, ReplicaId, Signature, Tally};
+use quorate_types::{Acceptance, Committee, Digest, Exchange, Index, ReplicaId, Signature, Tally};
 
 /// What the replicas answer to an acceptance for a deployment that is not open.
 const NOT_OPEN: u16 = 409;
+
+/// What a checkpoint keeps.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum CheckpointKind {
+    /// The files that the program leaves.
+    Plain,
+    /// The dump of those.
+    Dump,
+}
 
 /// A replica's vote for the checkpoint that follows a switch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -34,6 +45,8 @@ pub struct CheckpointVote {
     pub replica: ReplicaId,
     /// The first entry after the last switch.
     pub since: Index,
+    /// What the voter has rehearsed.
+    pub kind: CheckpointKind,
 }
 
 impl CheckpointVote {
@@ -41,7 +54,11 @@ impl CheckpointVote {
     #[must_use]
     pub fn acceptance(self) -> Acceptance {
         let serial = self.since.0;
-        let version = sha256(&[&b"quorate-checkpoint/1"[..], &serial.to_be_bytes()].concat());
+        let label = match self.kind {
+            CheckpointKind::Plain => "quorate-checkpoint/1",
+            CheckpointKind::Dump => "quorate-dump/1",
+        };
+        let version = sha256(&[label.as_bytes(), &serial.to_be_bytes()].concat());
         let signature = Signature([0; 64]);
         Acceptance { replica: self.replica, deployment: 0, version, serial, signature }
     }
@@ -56,8 +73,47 @@ impl CheckpointVote {
             return None;
         }
         let logged = Acceptance::in_request(request)?;
-        let vote = Self { replica: logged.replica, since: Index(logged.serial) };
-        (logged == Acceptance { signature: logged.signature, ..vote.acceptance() }).then_some(vote)
+        let Acceptance { replica, serial, signature, .. } = logged;
+        let kinds = [CheckpointKind::Plain, CheckpointKind::Dump];
+        let mut votes = kinds.into_iter().map(|kind| Self { replica, since: Index(serial), kind });
+        votes.find(|vote| logged == Acceptance { signature, ..vote.acceptance() })
+    }
+}
+
+/// The members who have voted for one checkpoint. Each may have voted for both kinds.
+#[derive(Debug)]
+pub struct CheckpointVoters {
+    /// Those who have voted at all.
+    pub all: Tally,
+    /// Those who have voted for a dump.
+    pub for_dump: Tally,
+    for_plain: Tally,
+}
+
+impl CheckpointVoters {
+    /// Returns a count without votes.
+    #[must_use]
+    pub fn new(committee: Committee) -> Self {
+        let none = Tally::new(committee);
+        Self { all: none.clone(), for_dump: none.clone(), for_plain: none }
+    }
+
+    /// Counts a vote.
+    pub fn add(&mut self, replica: ReplicaId, kind: CheckpointKind) {
+        self.all.add(replica);
+        match kind {
+            CheckpointKind::Plain => self.for_plain.add(replica),
+            CheckpointKind::Dump => self.for_dump.add(replica),
+        };
+    }
+
+    /// Returns the checkpoint that they have decided, if any.
+    #[must_use]
+    pub fn decision(&self) -> Option<CheckpointKind> {
+        if self.for_dump.is_quorum() {
+            return Some(CheckpointKind::Dump);
+        }
+        (self.all.is_quorum() && self.for_plain.has_one_correct()).then_some(CheckpointKind::Plain)
     }
 }
 
@@ -76,8 +132,8 @@ pub(crate) struct CheckpointRule {
     interval: Option<u64>,
     needs_votes: bool,
     /// The voters, and the digest of their epoch's policy.
-    voters: Option<(Digest, Tally)>,
-    has_quorum: bool,
+    voters: Option<(Digest, CheckpointVoters)>,
+    decision: Option<CheckpointKind>,
 }
 
 impl CheckpointRule {
@@ -85,7 +141,7 @@ impl CheckpointRule {
     pub(crate) const NONE: Self = Self::of(FIRST_INDEX, None, false);
 
     pub(crate) const fn of(since: Index, interval: Option<u64>, needs_votes: bool) -> Self {
-        Self { since, interval, needs_votes, voters: None, has_quorum: false }
+        Self { since, interval, needs_votes, voters: None, decision: None }
     }
 
     pub(crate) fn at(start: &StartPoint, plan: &ProgramPlan) -> Self {
@@ -102,7 +158,7 @@ impl CheckpointRule {
     pub(crate) fn is_due(&self, plan: &ProgramPlan, next: Index) -> bool {
         let Some(interval @ 1..) = self.interval else { return false };
         let is_regular = if self.needs_votes {
-            self.has_quorum
+            self.decision.is_some()
         } else {
             next.0 / interval > self.since.0 / interval
         };
@@ -117,9 +173,14 @@ impl CheckpointRule {
         }
         self.voters.take_if(|(epoch, _voters)| *epoch != policy.digest());
         let (_epoch, voters) =
-            self.voters.get_or_insert_with(|| (policy.digest(), Tally::new(committee)));
-        voters.add(vote.replica);
-        self.has_quorum |= voters.is_quorum();
+            self.voters.get_or_insert_with(|| (policy.digest(), CheckpointVoters::new(committee)));
+        voters.add(vote.replica, vote.kind);
+        self.decision = self.decision.max(voters.decision());
+    }
+
+    /// Whether a quorum has voted for a dump. That matters only to a version with a script.
+    pub(crate) fn asks_dump(&self) -> bool {
+        self.decision == Some(CheckpointKind::Dump)
     }
 
     /// Counts the vote in an entry.
@@ -151,7 +212,7 @@ mod tests {
     }
 
     fn vote(replica: u16, since: Index) -> CheckpointVote {
-        CheckpointVote { replica: ReplicaId(replica), since }
+        CheckpointVote { replica: ReplicaId(replica), since, kind: CheckpointKind::Plain }
     }
 
     #[test]
@@ -180,6 +241,27 @@ mod tests {
             }
             let due = [9, 10].map(|next| rule.is_due(&plan, Index(next)));
             assert_eq!(due, [false, !needs_votes]);
+        }
+    }
+
+    #[test]
+    fn one_member_neither_forces_a_dump_nor_turns_it_into_a_plain_checkpoint() {
+        use CheckpointKind::*;
+        for (votes, decision) in [
+            ("0d 1d 2d", Some(Dump)),
+            ("0d 1d 3p", None),
+            ("0d 1d 3p 2d", Some(Dump)),
+            ("0d 1d 3p 0p", Some(Plain)),
+            ("0p 1p 3d", Some(Plain)),
+            ("0d 3d 3p 0p", None),
+        ] {
+            let committee = Committee::new(4, quorate_types::FaultModel::Bft).unwrap();
+            let mut voters = CheckpointVoters::new(committee);
+            for vote in votes.split(' ') {
+                let kind = if vote.ends_with('d') { Dump } else { Plain };
+                voters.add(ReplicaId(vote[..1].parse().unwrap()), kind);
+            }
+            assert_eq!(voters.decision(), decision, "{votes}");
         }
     }
 
@@ -217,6 +299,8 @@ mod tests {
         let cast = vote(2, SINCE).acceptance();
         assert_eq!(read(cast.clone(), NOT_OPEN), Some(vote(2, SINCE)));
         assert_eq!(read(cast.clone(), 400), None);
+        let dump = CheckpointVote { kind: CheckpointKind::Dump, ..vote(2, SINCE) };
+        assert_eq!(read(dump.acceptance(), NOT_OPEN), Some(dump));
         assert_eq!(read(Acceptance { deployment: 1, ..cast.clone() }, NOT_OPEN), None);
         assert_eq!(read(Acceptance { serial: 8, ..cast }, NOT_OPEN), None);
     }

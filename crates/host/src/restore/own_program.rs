@@ -24,6 +24,7 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_ledger::Disk;
 use quorate_replica::instance::HarmlessReads;
+use quorate_types::Index;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -144,28 +145,38 @@ impl OwnProgram {
         self.stop().await;
         let served = self.served.clone();
         run_blocking(move || served.set_aside()).await?;
-        let plan = self.schedule.program_plan();
-        let started = match plan.clone() {
-            Ok(plan) => {
-                if let Some(start) = self.schedule.start_point() {
-                    self.metrics.first.publish_start(
-                        &plan,
-                        start,
-                        self.schedule.checks.replacements(),
-                    );
-                }
-                self.schedule.checks.on_start();
-                self.process = Program::new(plan);
-                self.process.restart().await.map_err(StateLoss::Program)
-            }
-            Err(missing) => Err(missing),
-        };
-        match started {
+        match self.launch().await {
             Ok(endpoint) => self.connect(endpoint, instance),
-            Err(cause) if self.has_layer2 => self.fail(cause, plan.ok(), RETRY_PERIOD),
-            Err(cause) => return Err(cause),
+            Err(cause) if self.has_layer2 => {
+                self.fail(cause, self.schedule.program_plan().ok(), RETRY_PERIOD)
+            }
+            Err(cause) => {
+                self.schedule.on_failed_start(&cause);
+                if let Some(start) = self.schedule.start_point()
+                    && self.schedule.is_dump_due()
+                {
+                    // The raw files must not serve, but other members may have their dump.
+                    self.metrics.publish_missing(Index(start.next.0 - 1));
+                }
+                return Err(cause);
+            }
         }
         Ok(())
+    }
+
+    async fn launch(&mut self) -> Result<Endpoint, StateLoss> {
+        let mut plan = self.schedule.program_plan()?;
+        if self.schedule.is_dump_due() {
+            self.metrics.switch.extend(plan.dump_timeout());
+            self.schedule.dump(&self.metrics.disk).await?;
+            plan = self.schedule.program_plan()?;
+        }
+        if let Some(start) = self.schedule.start_point() {
+            self.metrics.first.publish_start(&plan, start, self.schedule.checks.replacements());
+        }
+        self.schedule.checks.on_start();
+        self.process = Program::new(plan);
+        Ok(self.process.restart().await?)
     }
 
     /// Stops the program, and any attempt to start it.
@@ -329,6 +340,7 @@ impl OwnProgram {
         self.metrics.publish_stranded(StrandedFiles::of(self.process.plan()));
         if let Some(pause) = self.metrics.switch.on_started()
             && pause > SLOW_PAUSE
+            && !self.schedule.start_point().is_some_and(StartPoint::is_dump)
         {
             let file_system_clones = can_clone(&self.process.plan().home);
             warn!(

@@ -9,7 +9,7 @@ use crate::{
         versions::ProgramVersions,
     },
     status::state_loss::StateLoss,
-    switching::saving::SaveAttempts,
+    switching::{dumping, saving::SaveAttempts},
 };
 use quorate_client::Endpoint;
 use quorate_proof::Policy;
@@ -23,6 +23,8 @@ pub struct ReplayProgram {
     plan: ProgramPlan,
     states: KeptStates,
     start: StartPoint,
+    /// The pending dump of that point, if it is due.
+    dump: Option<StartPoint>,
     checkpoints: CheckpointRule,
     /// `None` before the first start, and after a checkpoint.
     process: Option<Program>,
@@ -61,6 +63,7 @@ impl ReplayProgram {
             states: KeptStates::beside(&plan.home),
             start,
             plan,
+            dump: None,
             process: None,
             deployed: None,
             sources: [None, None],
@@ -70,6 +73,7 @@ impl ReplayProgram {
 
     fn move_to_newest_state(&mut self) -> Result<(), InstanceProblem> {
         self.start = self.states.start_point(&self.plan).map_err(problem)?;
+        self.dump = None;
         self.checkpoints = CheckpointRule::at(&self.start, &self.plan);
         Ok(())
     }
@@ -162,11 +166,39 @@ impl ReplayProgram {
 
     /// Starts the program from its last checkpoint. Returns where it listens.
     pub async fn restart(&mut self) -> Result<Endpoint, InstanceProblem> {
-        let plan = self.states.plan(&self.start, &self.plan);
+        self.dump_if_due().await?;
+        let plan = self.states.plan(self.dump.as_ref().unwrap_or(&self.start), &self.plan);
         let plan = plan.ok_or_else(|| StateLoss::MissingVersion(self.start.version).problem())?;
         let process =
             self.process.get_or_insert_with(|| Program::new(ProgramPlan { system: None, ..plan }));
         process.restart().await.map_err(|error| StateLoss::Program(error).problem())
+    }
+
+    async fn dump_if_due(&mut self) -> Result<(), InstanceProblem> {
+        if self.dump.is_none() {
+            let disk = DiskMargin::new(&self.plan.home, 0);
+            let dumped = dumping::dump_if_due(&self.states, &self.start, &self.plan, &disk).await;
+            self.dump = dumped.map_err(problem_of_tool)?;
+        }
+        Ok(())
+    }
+
+    async fn commit_dump(&mut self) -> Result<(), InstanceProblem> {
+        let Some(dump) = self.dump.take() else { return Ok(()) };
+        dumping::commit_dump(&self.states, &self.start, &dump).await.map_err(problem_of_tool)?;
+        self.start = dump;
+        Ok(())
+    }
+
+    /// Takes a checkpoint at which a program with scripts is dumped, and keeps that dump.
+    pub async fn checkpoint_with_dump(
+        &mut self,
+        next: Index,
+        time: UnixMillis,
+    ) -> Result<(), InstanceProblem> {
+        self.switch(next, time, None, true).await?;
+        self.dump_if_due().await?;
+        self.commit_dump().await
     }
 
     /// Whether a replica without layer 2 takes a checkpoint if a slot ends before this entry.
@@ -186,6 +218,16 @@ impl ReplayProgram {
         time: UnixMillis,
         position: Option<Position>,
     ) -> Result<(), InstanceProblem> {
+        self.switch(next, time, position, self.checkpoints.asks_dump()).await
+    }
+
+    async fn switch(
+        &mut self,
+        next: Index,
+        time: UnixMillis,
+        position: Option<Position>,
+        asks_dump: bool,
+    ) -> Result<(), InstanceProblem> {
         let (version, mut was_called) = (self.start.version, false);
         if let Some(mut process) = self.process.take() {
             let (mut saving, point) = (SaveAttempts::default(), format!("entry {next}"));
@@ -194,8 +236,13 @@ impl ReplayProgram {
             saved.map_err(problem_of_tool)?;
             was_called = process.was_called();
         }
+        if was_called {
+            self.commit_dump().await?;
+        }
+        let asks_dump = asks_dump && self.states.has_scripts(&version);
         let version = self.deployed.take().unwrap_or(version);
-        let state = NextState { next, time, version, layer: position.map(KeptLayer::at) };
+        let layer = position.map(KeptLayer::at);
+        let state = NextState { next, time, version, layer, asks_dump };
         self.states.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;
         self.move_to_newest_state()
     }

@@ -11,6 +11,9 @@
 //! With a layer 2, sequencers have promised answers beyond the end of the log. So the layer decides
 //! on both kinds of switch, by position. A decided version joins its forced queue, and the program
 //! switches at the end of the slot in which the layer reaches a switch.
+//!
+//! A state that is due is dumped before the program starts from it ([`dumping`]). That dump is
+//! committed once the log has a call after it.
 
 use super::{
     checkpoint_rule::{CheckpointRule, CheckpointVote, Electorate},
@@ -21,11 +24,11 @@ use crate::{
     agreed::AgreedValues,
     layer2::Unbatcher,
     program::{
-        Program, ProgramPlan, report,
+        Program, ProgramError, ProgramPlan, ScriptFailure, report,
         states::{KeptStates, NextState, StartPoint},
     },
     status::state_loss::StateLoss,
-    switching::{file_checks::FileChecks, run_blocking, saving::SaveAttempts},
+    switching::{dumping, file_checks::FileChecks, run_blocking, saving::SaveAttempts},
 };
 use quorate_ledger::Disk;
 use quorate_proof::{ChainRules, Entry};
@@ -36,7 +39,10 @@ use quorate_replica::{
 };
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
-use tracing::warn;
+use tracing::{info, warn};
+
+/// How often the time for a dump script doubles. A deployment must wait for one that hangs.
+const SCRIPT_DOUBLINGS_MAX: u32 = 4;
 
 /// Scans the log for the positions at which the program switches.
 #[derive(Debug)]
@@ -46,6 +52,10 @@ pub(crate) struct VersionSchedule {
     states: KeptStates,
     /// The point from which the instance was started.
     start: Option<StartPoint>,
+    /// The dump of that point, from which it has started instead.
+    pending: Option<PendingDump>,
+    /// The entry of the last raw files from which a replay has kept differing.
+    doubted: Option<Index>,
     checkpoints: CheckpointRule,
     members: Electorate,
     /// Whether replicas announce their states under that version.
@@ -62,6 +72,13 @@ pub(crate) struct VersionSchedule {
     is_restarted: bool,
     saving: SaveAttempts,
     pub(crate) checks: FileChecks,
+}
+
+#[derive(Debug)]
+struct PendingDump {
+    point: StartPoint,
+    /// The log has no call from that point up to this entry.
+    searched: Index,
 }
 
 #[derive(Debug)]
@@ -82,6 +99,8 @@ impl VersionSchedule {
             checks: FileChecks::new(states.clone()),
             states,
             start: None,
+            pending: None,
+            doubted: None,
             checkpoints: CheckpointRule::NONE,
             members,
             announces: false,
@@ -101,7 +120,7 @@ impl VersionSchedule {
 
     /// Returns the point from which the instance was started.
     pub(crate) fn start_point(&self) -> Option<&StartPoint> {
-        self.start.as_ref()
+        self.pending.as_ref().map(|pending| &pending.point).or(self.start.as_ref())
     }
 
     /// Whether the state at that point was found damaged, or a quorum has contradicted it.
@@ -111,8 +130,85 @@ impl VersionSchedule {
 
     /// Returns how to start the program from that point.
     pub(crate) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
-        let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;
+        let start = self.start_point().ok_or(StateLoss::NotStarted)?;
         self.states.plan(start, &self.plan).ok_or(StateLoss::MissingVersion(start.version))
+    }
+
+    /// Whether the program must start from a dump of the state at that point.
+    pub(crate) fn is_dump_due(&self) -> bool {
+        self.start.as_ref().is_some_and(|start| self.states.due_at(start).is_some())
+    }
+
+    /// Makes that dump, in the program's folder.
+    pub(crate) async fn dump(&mut self, disk: &DiskMargin) -> Result<(), StateLoss> {
+        let Some(start) = &self.start else { return Ok(()) };
+        info!(next = start.next.0, "dumping the program's data");
+        let point = dumping::dump_if_due(&self.states, start, &self.plan, disk).await?;
+        self.pending = point.map(|point| PendingDump { searched: point.next, point });
+        Ok(())
+    }
+
+    /// Gives up a dump from which the program has not started, and gives a slow script more time.
+    pub(crate) fn on_failed_start(&mut self, cause: &StateLoss) {
+        self.pending = None;
+        if let StateLoss::Program(ProgramError::Script { failure, .. }) = cause
+            && matches!(failure, ScriptFailure::TimedOut(_))
+        {
+            let doublings = &mut self.plan.saving.script_doublings;
+            *doublings = SCRIPT_DOUBLINGS_MAX.min(*doublings + 1);
+        }
+    }
+
+    /// Commits the pending dump, if the log has a call between it and the next switch. The
+    /// instance's own answer does not count, because too few others may have given one.
+    pub(crate) async fn commit_called_dump<D: Disk>(
+        &mut self,
+        history: &CallHistory<D>,
+    ) -> Result<(), StateLoss> {
+        if self.pending.is_none() {
+            return Ok(());
+        }
+        let logged = history.end();
+        self.follow_epochs()?;
+        let end = logged.min(if self.due.is_some() { self.scanned } else { self.scanned.next() });
+        while let Some(pending) = self.pending.as_mut().filter(|pending| pending.searched < end) {
+            let exchange = history.item(pending.searched)?.exchange;
+            pending.searched = pending.searched.next();
+            if exchange.is_some_and(|exchange| was_called(history.rules.version, &exchange)) {
+                self.commit_dump().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit_dump(&mut self) -> Result<(), StateLoss> {
+        let (Some(start), Some(pending)) = (&mut self.start, self.pending.take()) else {
+            return Ok(());
+        };
+        dumping::commit_dump(&self.states, start, &pending.point).await?;
+        info!(next = start.next.0, "a dump has replaced the program's files");
+        *start = pending.point;
+        Ok(())
+    }
+
+    /// Changes the start point of a replay that keeps differing: once from raw files to the last
+    /// dump, and back if that gets no further. Returns whether it has.
+    pub(crate) async fn try_other_start(&mut self) -> Result<bool, StateLoss> {
+        let entry = self.start.as_ref().map(|start| start.next);
+        let states = self.states.clone();
+        if run_blocking(move || states.return_to_doubted_files()).await? {
+            return Ok(true);
+        }
+        if self.doubted == entry || self.states.kept_entry() != entry {
+            return Ok(false);
+        }
+        let states = self.states.clone();
+        let is_doubted = run_blocking(move || states.doubt_raw_files()).await?;
+        if is_doubted {
+            info!("a replay from this replica's own files differs, so it begins at the last dump");
+            self.doubted = entry;
+        }
+        Ok(is_doubted)
     }
 
     pub(crate) fn announced_interval(&self) -> Option<u64> {
@@ -236,6 +332,7 @@ impl VersionSchedule {
         layer2: Option<&mut Unbatcher>,
     ) -> Result<(), StateLoss> {
         (self.decided, self.due, self.epoch_end) = (None, None, None);
+        self.pending = None;
         let (states, plan) = (self.states.clone(), self.plan.clone());
         let previous = self.start.clone();
         let first = states.versions().stored_first();
@@ -305,11 +402,24 @@ impl VersionSchedule {
         has_executed: bool,
         layer2: Option<&Unbatcher>,
     ) -> Result<(), StateLoss> {
+        if has_executed {
+            self.commit_dump().await?;
+        }
+        self.pending = None;
         let (Some(start), Some(due)) = (self.start.clone(), self.due.take()) else { return Ok(()) };
         let layer = layer2.zip(due.position).map(|(layer2, position)| layer2.save(position));
-        let state = NextState { next: self.scanned, time: due.time, version: due.version, layer };
+        let DueSwitch { time, version, .. } = due;
+        let asks_dump = self.checkpoints.asks_dump() && self.states.has_scripts(&start.version);
+        let state = NextState { next: self.scanned, time, version, layer, asks_dump };
         let (states, home) = (self.states.clone(), self.plan.home.clone());
-        run_blocking(move || states.switch(&home, &start, has_executed, &state)).await?;
+        run_blocking(move || {
+            // Only the newest state is hashed, and no raw one could stand in for a dump.
+            if start.is_dump() {
+                states.pack_newest()?;
+            }
+            states.switch(&home, &start, has_executed, &state)
+        })
+        .await?;
         let (states, plan) = (self.states.clone(), self.plan.clone());
         let start = self.start.insert(run_blocking(move || states.start_point(&plan)).await?);
         self.is_restarted = self.plan.restarts_at(start.next);

@@ -26,6 +26,7 @@ struct Ends {
     /// The start of the pause, while that lasts.
     paused_at: Option<Instant>,
     last_pause: Duration,
+    is_extended: bool,
 }
 
 impl SwitchTime {
@@ -43,7 +44,19 @@ impl SwitchTime {
     pub(crate) fn begin(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
         let (paused_at, last_pause) = (Some(Instant::now()), self.last_pause());
-        *locked(&self.0) = Some(Ends { own: deadline, all: deadline, paused_at, last_pause });
+        *locked(&self.0) =
+            Some(Ends { own: deadline, all: deadline, paused_at, last_pause, is_extended: false });
+    }
+
+    /// Gives a switch that is in progress more time.
+    pub(crate) fn extend(&self, more: Duration) {
+        if let Some(ends) = locked(&self.0).as_mut().filter(|ends| ends.paused_at.is_some())
+            && ends.all > Instant::now()
+            && !std::mem::replace(&mut ends.is_extended, true)
+        {
+            ends.own += more;
+            ends.all += more;
+        }
     }
 
     /// Ends and returns the pause, because the program runs again. A replay may still follow.

@@ -115,6 +115,7 @@ impl Site {
             files: Some(self.path("shop")),
             root: None,
             env_file: None,
+            further: Default::default(),
             inherits: None,
             system: None,
             saving: Default::default(),

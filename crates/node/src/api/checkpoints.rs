@@ -3,23 +3,31 @@
 //! A replica rehearses when the log has passed the interval, when an erasure needs a checkpoint, or
 //! when f + 1 members have voted. It votes unless it has a [`Hold`]. A replica whose instance is
 //! broken cannot rehearse, and follows f + 1 others, because a checkpoint is what repairs it.
+//!
+//! A dump has its own interval and its own hold, and is always rehearsed. It counts only once a
+//! call follows it, so a quiet replica orders one.
 
 mod budget;
 mod deadline;
+mod round;
 mod tail;
 
 use crate::api::backend::{Node, blocking};
 use budget::Budget;
 use deadline::{Deadline, Prospect};
 use quorate_host::{
-    CheckpointVote, InstanceMetrics, InstanceState,
-    program::{ProgramPlan, versions::ProgramVersions},
+    CheckpointKind, CheckpointVote, InstanceMetrics, InstanceState,
+    program::{
+        ProgramPlan,
+        states::{DumpCause, KeptStates},
+    },
     rehearsal::{DiscardedRoutes, Hold, Rehearser, Verdict},
 };
 use quorate_ledger::FileDisk;
-use quorate_replica::instance::FIRST_INDEX;
+use quorate_replica::{instance::FIRST_INDEX, reads::probe};
 use quorate_system::clock::wall_clock;
-use quorate_types::{Digest, Index};
+use quorate_types::{Digest, Index, UnixMillis};
+use round::{Round, Situation, Track};
 use std::time::Duration;
 use tail::Tail;
 use tokio::time::{Instant, sleep};
@@ -29,6 +37,13 @@ const PERIOD: Duration = Duration::from_millis(100);
 
 /// The pause after a vote that was not ordered.
 const VOTE_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a dump waits for a client's call. Each replica waits a little longer than the last.
+const PROBE_PAUSE: Duration = Duration::from_secs(2);
+
+/// The same after a deployment, which a call makes permanent, and after a probe that has failed.
+const NEW_PROGRAM_PAUSE: Duration = Duration::from_secs(600);
+const PROBE_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// How many entries one step reads.
 const ENTRIES_PER_STEP: usize = 10_000;
@@ -49,7 +64,8 @@ pub(crate) async fn vote_for_checkpoints(node: Node) {
         instance,
         rehearser,
         discarded: DiscardedRoutes::among(&node.config.file().instance.discard),
-        budget: Budget::new(Instant::now()),
+        plain_budget: Budget::new(Instant::now()),
+        dump_budget: Budget::new(Instant::now()),
         round: None,
     };
     loop {
@@ -64,21 +80,9 @@ struct Voter<'a> {
     instance: &'a InstanceMetrics,
     rehearser: &'a Rehearser<FileDisk>,
     discarded: DiscardedRoutes,
-    budget: Budget,
+    plain_budget: Budget,
+    dump_budget: Budget,
     round: Option<Round>,
-}
-
-/// The time from one switch to the next.
-struct Round {
-    /// What the instance has published about its start.
-    start: Option<(Index, Digest)>,
-    /// It is 0 without checkpoints.
-    interval: u64,
-    needs_votes: bool,
-    tail: Tail,
-    hold: Option<Hold>,
-    /// Whether the replica has resolved to vote, so that a lost vote needs no further rehearsal.
-    is_cleared: bool,
 }
 
 impl Voter<'_> {
@@ -90,13 +94,22 @@ impl Voter<'_> {
         };
         let is_broken = self.instance.is_broken();
         let has_deadline = self.node.config.file().log.erase_after_days.is_some();
-        let has_task = round.interval > 0 && (round.needs_votes || has_deadline);
-        if (has_task || is_broken) && self.read(&mut round.tail).await {
-            let is_erasure_due = self.watch_deadline(&round);
+        let has_task = round.plain.interval > 0 && (round.needs_votes || has_deadline);
+        if (has_task || is_broken || round.probe_at.is_some()) && self.read(&mut round.tail).await {
+            let situation = Situation {
+                me: self.node.config.me(),
+                committee: self.node.config.committee(),
+                is_erasure_due: self.watch_deadline(&round),
+                may_retry_dump: self.dump_budget.may_retry(Instant::now()),
+                now: Instant::now(),
+            };
             if is_broken {
                 self.follow_others(&mut round).await;
-            } else if self.should_rehearse(&round, is_erasure_due) {
-                self.rehearse_and_vote(&mut round).await;
+            } else if matches!(self.instance.state(), InstanceState::InStep { .. }) {
+                self.call_after_dump(&mut round).await;
+                if let Some(kind) = round.next_vote(situation) {
+                    self.rehearse_and_vote(&mut round, kind).await;
+                }
             }
         }
         self.round = Some(round);
@@ -105,20 +118,64 @@ impl Voter<'_> {
     async fn begin_round(&mut self) -> Round {
         let start = self.instance.last_start();
         let since = start.map_or(FIRST_INDEX, |(since, _version)| since);
-        let versions = ProgramVersions::beside(&self.plan.home);
+        let states = KeptStates::beside(&self.plan.home);
+        let versions = states.versions();
         let version = start.map_or(Digest::ZERO, |(_since, version)| version);
-        let data = self.node.config.data();
-        let mut hold = Hold::read(&data, since);
-        hold.take_if(|hold| hold.is_discarded(&self.discarded));
-        self.publish(hold.as_ref()).await;
+        let interval = versions.interval_of(&version, self.plan.checkpoint_entries).unwrap_or(0);
+        let plain = self.begin_track(CheckpointKind::Plain, since, interval).await;
+        let mut tail = Tail::new(since);
+        let mut dump = None;
+        if let Some(rules) = versions.rules_of(&version).and_then(|rules| rules.dump) {
+            let last = states.last_dump().min(since);
+            dump =
+                Some(self.begin_track(CheckpointKind::Dump, last, rules.interval(interval)).await);
+            tail.first_request = self.first_request_in(last, since).await;
+        }
+        let probe_at = states.pending_dump().map(|cause| {
+            let own = Instant::now() + PROBE_PAUSE * (u32::from(self.node.config.me().0) + 1);
+            if cause == DumpCause::NewProgram { own + NEW_PROGRAM_PAUSE } else { own }
+        });
+        let needs_votes = versions.needs_checkpoint_votes(&version);
+        let round = Round { start, needs_votes, tail, plain, dump, split_at: None, probe_at };
+        self.instance.votes.publish_hold(round.hold_reason());
         self.instance.votes.publish_erasure(None);
-        Round {
-            start,
-            interval: versions.interval_of(&version, self.plan.checkpoint_entries).unwrap_or(0),
-            needs_votes: versions.needs_checkpoint_votes(&version),
-            tail: Tail::new(since),
-            hold,
-            is_cleared: false,
+        round
+    }
+
+    async fn begin_track(&self, kind: CheckpointKind, since: Index, interval: u64) -> Track {
+        let mut hold = Hold::read(&self.node.config.data(), kind, since);
+        hold.take_if(|hold| hold.is_discarded(&self.discarded));
+        self.store(hold.clone(), kind).await;
+        Track { since, interval, hold, is_cleared: false }
+    }
+
+    /// Returns the time of a client's first request in these entries. No plain checkpoint after a
+    /// dump has erased it.
+    async fn first_request_in(&self, first: Index, end: Index) -> Option<UnixMillis> {
+        let chain = self.node.config.rules();
+        let read = self.node.read_log(move |log| {
+            let mut earlier = Tail::new(first);
+            let items = log.items(first.max(Index(log.pruned()))).map_while(Result::ok);
+            for (entry, item) in items {
+                if entry >= end || earlier.first_request.is_some() {
+                    break;
+                }
+                earlier.add(chain, entry, &item);
+            }
+            earlier.first_request
+        });
+        read.await.ok()?
+    }
+
+    /// Orders a probe if the last dump lacks its call. Otherwise a quiet service would never prune.
+    async fn call_after_dump(&self, round: &mut Round) {
+        if round.tail.has_call || round.tail.is_decided(self.node.config.committee()) {
+            round.probe_at = None;
+        } else if round.probe_at.is_some_and(|due| due <= Instant::now()) {
+            if !matches!(self.node.submit_own(probe).await, Ok(Some(_))) {
+                debug!("the call after a dump was not ordered");
+            }
+            round.probe_at = Some(Instant::now() + PROBE_RETRY_PAUSE);
         }
     }
 
@@ -145,11 +202,12 @@ impl Voter<'_> {
     /// Publishes the warning about an erasure. Returns whether that needs a checkpoint now.
     fn watch_deadline(&self, round: &Round) -> bool {
         let days = self.node.config.file().log.erase_after_days;
-        let (Some(days), Some(request), 1..) = (days, round.tail.first_request, round.interval)
+        let (Some(days), Some(request), 1..) =
+            (days, round.tail.first_request, round.plain.interval)
         else {
             return false;
         };
-        let prospect = match &round.hold {
+        let prospect = match round.hold_reason() {
             _ if !round.needs_votes => Prospect::NeedsOperators,
             Some(_) => Prospect::Held,
             None => Prospect::Voted,
@@ -163,58 +221,53 @@ impl Voter<'_> {
         deadline.wants_checkpoint(wall_clock())
     }
 
-    fn should_rehearse(&self, round: &Round, is_erasure_due: bool) -> bool {
-        let Round { tail, interval, .. } = round;
-        let committee = self.node.config.committee();
-        if !round.needs_votes
-            || *interval == 0
-            || !matches!(self.instance.state(), InstanceState::InStep { .. })
-            || tail.has_voted(self.node.config.me(), tail.since)
-            || tail.is_decided(committee)
-        {
-            return false;
+    fn budget(&mut self, kind: CheckpointKind) -> &mut Budget {
+        match kind {
+            CheckpointKind::Plain => &mut self.plain_budget,
+            CheckpointKind::Dump => &mut self.dump_budget,
         }
-        is_erasure_due
-            || tail.has_passed(*interval)
-            || tail.wanted_by_others(committee) == Some(tail.since)
     }
 
-    async fn rehearse_and_vote(&mut self, round: &mut Round) {
+    async fn rehearse_and_vote(&mut self, round: &mut Round, kind: CheckpointKind) {
         let began = Instant::now();
-        let is_exempt = self.discarded.covers_all() || self.budget.is_spent(began);
-        if round.hold.is_some() && !self.budget.may_retry(began) {
+        let is_spent = kind == CheckpointKind::Plain && self.plain_budget.is_spent(began);
+        let is_exempt = self.discarded.covers_all() || is_spent;
+        let had_hold = round.track(kind).hold.is_some();
+        if had_hold && !self.budget(kind).may_retry(began) {
             return;
         }
-        if round.hold.is_some() || !(round.is_cleared || is_exempt) {
-            let verdict = self.rehearse(round).await;
+        if had_hold || !(round.track(kind).is_cleared || is_exempt) {
+            let verdict = self.rehearse(round, kind).await;
             let took = began.elapsed();
             let Some(verdict) = verdict else {
                 info!(ms = took.as_millis(), "a switch or a deployment has overtaken a rehearsal");
-                return self.budget.charge_unfinished(took, Instant::now());
+                return self.budget(kind).charge_unfinished(took, Instant::now());
             };
-            log_verdict(&verdict, took);
-            let had_hold = round.hold.is_some();
-            round.hold = Hold::after(round.hold.take(), verdict, round.tail.since);
-            let is_held = round.hold.as_ref().is_some_and(|hold| !hold.is_ending());
-            self.budget.charge(took, is_held, Instant::now());
-            if had_hold || round.hold.is_some() {
-                self.publish(round.hold.as_ref()).await;
+            log_verdict(&verdict, kind, took);
+            let Track { hold, since, .. } = round.track(kind);
+            *hold = Hold::after(hold.take(), verdict, *since);
+            let is_held = hold.as_ref().is_some_and(|hold| !hold.is_ending());
+            self.budget(kind).charge(took, is_held, Instant::now());
+            if had_hold || hold.is_some() {
+                self.store(hold.clone(), kind).await;
+                self.instance.votes.publish_hold(round.hold_reason());
             }
         }
-        if round.hold.is_none() {
-            if is_exempt && !round.is_cleared {
+        let track = round.track(kind);
+        if track.hold.is_none() {
+            if is_exempt && !track.is_cleared {
                 info!(
                     "voting for a checkpoint without a rehearsal, as `discard` or their time asks"
                 );
             }
-            round.is_cleared = true;
-            self.vote(round.tail.since).await;
+            track.is_cleared = true;
+            self.vote(round.tail.since, kind).await;
         }
     }
 
     /// Returns `None` if a switch or a deployment's rehearsal has made the verdict useless.
-    async fn rehearse(&self, round: &mut Round) -> Option<Verdict> {
-        let earlier = round.hold.as_ref().map(|hold| &hold.fault);
+    async fn rehearse(&self, round: &mut Round, kind: CheckpointKind) -> Option<Verdict> {
+        let earlier = round.track(kind).hold.as_ref().map(|hold| hold.fault.clone());
         let decided = async {
             while !round.tail.is_decided(self.node.config.committee())
                 && self.instance.last_start() == round.start
@@ -223,23 +276,29 @@ impl Voter<'_> {
                 self.read(&mut round.tail).await;
             }
         };
+        let rehearsal = self.rehearser.checkpoint(kind, self.discarded.clone(), earlier.as_ref());
         let verdict = tokio::select! {
-            verdict = self.rehearser.checkpoint(self.discarded.clone(), earlier) => verdict,
+            verdict = rehearsal => verdict,
             () = decided => None,
         };
         if self.instance.last_start() == round.start { verdict } else { None }
     }
 
     async fn follow_others(&self, round: &mut Round) {
-        let Some(since) = round.tail.wanted_by_others(self.node.config.committee()) else { return };
-        let is_held = round.hold.as_ref().is_some_and(|hold| hold.applies_after(since));
-        if !is_held && !round.tail.has_voted(self.node.config.me(), since) {
-            self.vote(since).await;
+        let committee = self.node.config.committee();
+        let Some(since) = round.tail.wanted_by_others(committee) else { return };
+        let holds_dump = round.dump.as_ref().is_some_and(|dump| dump.hold.is_some());
+        let is_dump = !holds_dump && round.tail.voters(since, committee).for_dump.has_one_correct();
+        let kind = if is_dump { CheckpointKind::Dump } else { CheckpointKind::Plain };
+        let is_held = round.plain.hold.as_ref().is_some_and(|hold| hold.applies_after(since));
+        let vote = CheckpointVote { replica: self.node.config.me(), since, kind };
+        if !is_held && !round.tail.has_cast(vote) {
+            self.vote(since, kind).await;
         }
     }
 
-    async fn vote(&self, since: Index) {
-        let vote = CheckpointVote { replica: self.node.config.me(), since };
+    async fn vote(&self, since: Index, kind: CheckpointKind) {
+        let vote = CheckpointVote { replica: self.node.config.me(), since, kind };
         let acceptance = self.node.sign_acceptance(vote.acceptance());
         let logged = self.node.submit_own(|salt| acceptance.into_request(salt)).await;
         if !matches!(logged, Ok(Some(_))) {
@@ -248,21 +307,20 @@ impl Voter<'_> {
         }
     }
 
-    async fn publish(&self, hold: Option<&Hold>) {
-        self.instance.votes.publish_hold(hold.map(Hold::reason));
+    async fn store(&self, hold: Option<Hold>, kind: CheckpointKind) {
         let data = self.node.config.data();
-        let hold = hold.cloned();
-        if let Ok(Err(error)) = blocking(move || Hold::store(hold.as_ref(), &data)).await {
+        if let Ok(Err(error)) = blocking(move || Hold::store(hold.as_ref(), &data, kind)).await {
             warn!(%error, code = "program-files", "a restart may forget that a checkpoint is held");
         }
     }
 }
 
-fn log_verdict(verdict: &Verdict, took: Duration) {
+fn log_verdict(verdict: &Verdict, kind: CheckpointKind, took: Duration) {
     let ms = took.as_millis();
+    let name = if kind == CheckpointKind::Dump { "a dump" } else { "a checkpoint" };
     match verdict {
-        Verdict::Passed(pass) => info!(ms, requests = pass.requests, "a checkpoint was rehearsed"),
-        Verdict::Untested(reason) => info!(ms, reason, "a checkpoint is untested"),
-        Verdict::Failed(_) => info!(ms, "the rehearsal of a checkpoint has failed"),
+        Verdict::Passed(pass) => info!(ms, requests = pass.requests, "{name} was rehearsed"),
+        Verdict::Untested(reason) => info!(ms, reason, "{name} is untested"),
+        Verdict::Failed(_) => info!(ms, "the rehearsal of {name} has failed"),
     }
 }

@@ -21,7 +21,7 @@ use quorate_gateway::{
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{
-        EnvFile, Preamble, ProgramError, ProgramPlan,
+        DumpScript, EnvFile, Preamble, ProgramError, ProgramPlan,
         states::KeptStates,
         versions::{Hints, ProgramVersions},
     },
@@ -64,6 +64,9 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     if has_layer2 && rules.checkpoint_entries.is_some() {
         let detail = "with layer 2, the policy fixes the interval; omit --checkpoint-entries";
         return Err(Refusal::new(400, "deploy-malformed", detail));
+    }
+    if has_layer2 && rules.dump.is_some() {
+        return Err(Refusal::new(400, "deploy-malformed", "layer 2 has no dumps; omit --dump"));
     }
     quorate_host::BodyRules::new(&rules.replace.unwrap_or_default())
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
@@ -116,6 +119,13 @@ pub(crate) async fn store(
         }
         if let Some((hash, file)) = asked.env_file_hash().zip(new.env_file) {
             versions.add_env_file(&hash, &EnvFile::read(&file)?)?;
+        }
+        for text in &new.scripts {
+            let script = DumpScript::parse(text.as_bytes(), Path::new("of this deployment"))?;
+            // No signature covers the others.
+            if asked.scripts().any(|hash| hash == script.hash()) {
+                versions.add_script(&script)?;
+            }
         }
         let hints = new.hints.iter().filter(|hint| hint.len() <= NewVersion::HINT_BYTES_MAX);
         let rules =
@@ -393,6 +403,7 @@ mod tests {
             start_wait_ms: None,
             root: None,
             env_file: None,
+            scripts: Vec::new(),
             again: None,
             discard: Vec::new(),
             hints: Vec::new(),
@@ -401,6 +412,9 @@ mod tests {
             signature: None,
         };
         assert!(check_form(&new, false).is_ok() && check_form(&new, true).is_err());
+        let run = Preamble { dump: Some(Default::default()), ..Preamble::NEWEST }.join("shop");
+        let refusal = check_form(&NewVersion { run, ..new }, true).unwrap_err();
+        assert!(refusal.detail.contains("--dump"), "{refusal:?}");
     }
 
     #[test]

@@ -257,9 +257,6 @@ impl SyncDriver {
         }
         let states = self.checkpoints.states.clone();
         let task = self.hashing.insert(spawn_blocking(move || {
-            // The previous epoch's task may still be running.
-            static HASHING: Mutex<()> = Mutex::new(());
-            let _alone = locked(&HASHING);
             if let Err(error) = states.pack_newest() {
                 warn!(%error, code = error.code(), "the newest checkpoint was not hashed");
             }

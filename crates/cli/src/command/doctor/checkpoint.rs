@@ -2,6 +2,7 @@
 
 use super::{
     compare::{CallResult, Difference, Location, compare},
+    databases,
     instances::Launcher,
     settings::Settings,
 };
@@ -26,6 +27,9 @@ const LOG_BYTES_MAX: u64 = 4 << 20;
 
 const FIXED_FOR_FILES: &str = "the instances' files are equal only with `fixed-addresses`, which \
     makes exploits easier; without it, the log cannot be pruned";
+
+const DUMP_FOR_FILES: &str = "a database's files differ between instances, so only --dump lets the \
+    log be pruned and erased; requests wait for each dump";
 
 const MAY_CHANGE: &str = "use --checkpoint-entries only if each start may draw that value again";
 
@@ -61,7 +65,7 @@ pub(super) fn is_meaningful(calls: &[Call]) -> bool {
 }
 
 /// Compares two instances that have checkpoints with each other, and with one that has none. If
-/// only their files differ, it adds fixed addresses, provided that those help.
+/// only their files differ, it adds dump scripts or fixed addresses, provided that those help.
 pub(super) async fn check(
     launcher: &Launcher,
     settings: &mut Settings,
@@ -76,6 +80,31 @@ pub(super) async fn check(
     let unwritten = run_without_writes((launcher, settings), calls, plain, &runs[0]).await;
     let verdict = judge(calls, (plain, &unwritten), &runs, notes);
     let Some(warning) = differing_files(&runs) else { return verdict };
+    let mut dumped = settings.clone();
+    if !matches!(verdict, Some(Err(_))) && databases::add_scripts(&mut dumped, runs[0].files.keys())
+    {
+        let mut later = Vec::new();
+        let outcome = match run_both(launcher, &dumped, calls, "dumped").await? {
+            Ok(again) => {
+                let verdict = judge(calls, (plain, &unwritten), &again, &mut later);
+                later.extend(differing_files(&again));
+                verdict
+            }
+            Err(problem) => Some(Err(problem)),
+        };
+        if let Some(Err(problem)) = &outcome {
+            notes.extend([
+                warning,
+                format!("the built-in --dump does not help: {}", problem.reason),
+            ]);
+            return verdict;
+        }
+        *settings = dumped;
+        later.retain(|note| !notes.contains(note));
+        notes.push(DUMP_FOR_FILES.to_owned());
+        notes.extend(later);
+        return outcome;
+    }
     let mut fixed = settings.clone();
     if !matches!(verdict, Some(Err(_)))
         && !differing_paths(&runs).into_iter().any(|path| runs[0].has_appended_text(path))
@@ -288,7 +317,7 @@ impl Run {
             }
             if restarts.contains(&(at + 1)) {
                 drop(client);
-                program.checkpoint(call.index.next(), call.time, None).await?;
+                program.checkpoint_with_dump(call.index.next(), call.time).await?;
                 self.files = program.pack_and_unpack()?;
                 self.kept = program.kept_folder().unwrap_or_default();
                 client = ServiceInstance::new(program.restart().await?, rules.clone());

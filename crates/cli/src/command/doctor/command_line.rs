@@ -3,7 +3,7 @@
 use quorate_config::init::{ImageSpec, ProgramSpec};
 use quorate_host::{
     CallRules,
-    program::{Preamble, quote_for_shell},
+    program::{DumpRules, Preamble, quote_for_shell},
 };
 
 /// Returns the options of `quorate dev` and `quorate init`, quoted for a shell.
@@ -35,11 +35,17 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
         ("--start-time", spec.start_timeout_ms.map(|it| (it / 1_000).to_string())),
         ("--call-timeout", spec.call_timeout_ms.map(|it| it.to_string())),
         ("--checkpoint-entries", spec.checkpoint_entries.map(|it| it.to_string())),
+        ("--dump-entries", spec.dump_entries.map(|entries| entries.to_string())),
     ];
+    let scripts = spec.scripts.iter().map(|(name, script)| match name.as_str() {
+        DumpRules::OWN => script.source.display().to_string(),
+        _ => format!("{name}={}", script.source.display()),
+    });
     let volatile = rules.volatile.iter().map(|it| ("--volatile-field", Some(it.clone())));
     let given = values
         .into_iter()
         .chain(spec.image.iter().flat_map(added_volumes).map(|path| ("--volume", Some(path))))
+        .chain(scripts.map(|script| ("--dump", Some(script))))
         .chain(volatile)
         .chain(spec.own_ports.iter().map(|it| ("--own-port", Some(it.to_string()))))
         .chain(spec.read_routes.iter().map(|it| ("--read-route", Some(it.clone()))))

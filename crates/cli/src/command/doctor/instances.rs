@@ -21,7 +21,8 @@ use quorate_host::{
     CallRules, ServiceInstance,
     agreed::{AgreedValues, ProgramSecret, read_program_secret, save_program_secret},
     program::{
-        Mechanism, Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions, parse_digest,
+        FurtherInputs, Mechanism, Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions,
+        parse_digest,
     },
 };
 use quorate_proof::Coverage;
@@ -255,12 +256,16 @@ impl Launcher {
         } else {
             Vec::new()
         };
+        let scripts = spec.scripts.values().filter(|script| !script.is_built_in());
         ProgramPlan {
             command: spec.rules().join(&spec.run),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
             root: spec.root.as_ref().map(|root| root.path.clone()),
             env_file: spec.env_file.as_ref().map(|file| file.path.clone()),
+            further: FurtherInputs {
+                scripts: Vec::from_iter(scripts.map(|script| script.source.clone())),
+            },
             inherits: None,
             system: None,
             saving: Default::default(),

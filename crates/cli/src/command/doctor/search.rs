@@ -216,6 +216,9 @@ fn propose_checkpoints(settings: &mut Settings, are_safe: bool) {
     if let Service::Managed(spec) = &mut settings.service {
         let interval = spec.checkpoint_entries.unwrap_or(CHECKPOINT_ENTRIES);
         spec.checkpoint_entries = are_safe.then_some(interval);
+        if !are_safe {
+            spec.dump_entries = None;
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::fs;
 
 impl Fixture {
     /// Returns the entry of a replica's newest checkpoint, or 0.
-    fn checkpoint(&self, replica: usize) -> u64 {
+    pub(super) fn checkpoint(&self, replica: usize) -> u64 {
         let entries = fs::read_dir(self.data(replica).join("versions")).unwrap().flatten();
         let names = entries.map(|entry| entry.file_name().into_string().unwrap());
         names.filter_map(|name| name.strip_prefix("kept-")?.parse().ok()).max().unwrap_or(0)
@@ -21,7 +21,7 @@ impl Fixture {
     }
 }
 
-fn hold_in(status: &Value) -> Option<String> {
+pub(super) fn hold_in(status: &Value) -> Option<String> {
     let warnings = status["copy"]["rules"]["warnings"].as_array()?;
     let hold = warnings.iter().find(|warning| warning["code"] == "checkpoint-held")?;
     Some(hold["reason"].as_str()?.to_owned())

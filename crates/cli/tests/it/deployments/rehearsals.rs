@@ -17,7 +17,7 @@ use std::{
 };
 
 /// Keeps `/orders` in the file that `form` names, and `/cart` in memory.
-const SHOP: &str = r#"
+pub(super) const SHOP: &str = r#"
 import http.server, sys
 
 cart, orders = [], open("form").read()
@@ -44,7 +44,11 @@ pub(super) const TEAS: &str = "oolong sencha matcha ";
 impl Fixture {
     /// Starts a shop with three orders, unless this machine cannot rehearse.
     pub(super) fn shop(options: &[&str]) -> Option<(Self, Dev)> {
-        let (fixture, dev) = Self::start_with(SHOP, options)?;
+        Self::shop_from(SHOP, options)
+    }
+
+    pub(super) fn shop_from(program: &str, options: &[&str]) -> Option<(Self, Dev)> {
+        let (fixture, dev) = Self::start_with(program, options)?;
         fixture.wait_until_serving();
         let rules = fixture.status(0).unwrap()["copy"]["rules"]["agree"].to_string();
         if !rules.contains("trace") || !rules.contains("namespaces") {

@@ -1,7 +1,7 @@
 //! A split or a recovery clones a running program, with the random bytes that it has in memory.
 
 use crate::config::Config;
-use quorate_host::{program::states::KeptStates, rehearsal::Hold};
+use quorate_host::{CheckpointKind, program::states::KeptStates, rehearsal::Hold};
 
 /// Layer 2 switches by positions, which no epoch names.
 pub(super) fn is_possible(config: &Config) -> bool {
@@ -31,7 +31,7 @@ pub(super) fn split_warning(config: &Config, halves: &[Config]) -> Option<String
 /// Warns of a split whose restart is known to lose data.
 pub(super) fn hold_warning(config: &Config, halves: &[Config]) -> Option<String> {
     let since = KeptStates::beside(&config.program()?.home).kept_entry().unwrap_or_default();
-    let reason = Hold::read(&config.data(), since)?.reason();
+    let reason = Hold::read(&config.data(), CheckpointKind::Plain, since)?.reason();
     let restarts = halves.iter().any(is_set);
     restarts
         .then(|| format!("the split restarts the program, although a checkpoint is held: {reason}"))

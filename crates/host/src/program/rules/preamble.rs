@@ -11,7 +11,11 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
-use super::{edition::Behaviour, mechanism::AGREED_PORT};
+use super::{
+    dumps::{self, DumpRules},
+    edition::Behaviour,
+    mechanism::AGREED_PORT,
+};
 use crate::{
     BodyRule, BodyRules,
     program::{ImageRules, Mechanism},
@@ -76,6 +80,9 @@ pub struct Preamble {
     /// ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub env_file: Option<String>,
+    /// How its databases are dumped. A deployment keeps the scripts that it does not name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dump: Option<DumpRules>,
     /// Gives the same program another hash, so that deploying it is a checkpoint. Other deployments
     /// keep the value.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,6 +112,7 @@ impl Preamble {
         root: None,
         image: None,
         env_file: None,
+        dump: None,
         again: None,
     };
 
@@ -126,14 +134,19 @@ impl Preamble {
         parse_digest(self.env_file.as_ref()?)
     }
 
+    /// Returns the hashes of the version's dump scripts.
+    pub fn scripts(&self) -> impl Iterator<Item = Digest> {
+        self.dump.iter().flat_map(DumpRules::hashes)
+    }
+
     fn user(&self) -> Option<&str> {
         self.image.as_ref()?.user.as_deref()
     }
 
-    /// Returns the first edition under which a version can have this root, user and variables.
+    /// Returns the first edition under which a version can have these inputs and this user.
     #[must_use]
     pub fn edition_min(&self) -> Option<u8> {
-        if self.user().is_some_and(|user| user != Self::NONE) {
+        if self.user().is_some_and(|user| user != Self::NONE) || self.scripts().next().is_some() {
             return Some(Behaviour::EDITION);
         }
         if self.env_file_hash().is_some() || self.image.is_some() {
@@ -159,6 +172,11 @@ impl Preamble {
                 }
                 other if other.starts_with(ENV_FILE_PREFIX) => {
                     rules.env_file = Some(other[ENV_FILE_PREFIX.len()..].to_owned())
+                }
+                other if other.starts_with(dumps::PREFIX) => {
+                    let dump = rules.dump.get_or_insert_default();
+                    let added = dump.add_named(&other[dumps::PREFIX.len()..]);
+                    added.ok_or_else(|| PreambleError(name.clone()))?;
                 }
                 IMAGE => _ = rules.image.get_or_insert_default(),
                 other if other.starts_with(SERVICE_PORT_PREFIX) => {
@@ -206,7 +224,9 @@ impl Preamble {
             let user = user.iter().map(|user| format!("{USER_PREFIX}{user}"));
             [IMAGE.to_owned()].into_iter().chain(port).chain(volumes).chain(user)
         });
-        plain.chain(edition).chain(ports).chain(root).chain(image).chain(env_file).collect()
+        let dump = self.dump.iter().flat_map(DumpRules::names);
+        let inputs = root.chain(image).chain(env_file).chain(dump);
+        plain.chain(edition).chain(ports).chain(inputs).collect()
     }
 
     /// Checks that a version's complete rules fit together.
@@ -223,6 +243,7 @@ impl Preamble {
         }
         self.check_inputs()?;
         self.image.iter().try_for_each(ImageRules::check)?;
+        self.dump.iter().try_for_each(|dump| dump.check(&[]))?;
         let Some(ports) = &self.own_ports else { return Ok(()) };
         if !self.has(Mechanism::Trace) || self.edition == 0 {
             return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
@@ -241,6 +262,9 @@ impl Preamble {
         }
         if self.user().is_some() && !Behaviour::of(self).has_users {
             return Err("--user needs edition 4");
+        }
+        if self.dump.is_some() && self.edition < Behaviour::EDITION {
+            return Err("--dump needs edition 4");
         }
         if (self.root.is_some() || self.image.is_some()) && self.root_hash().is_none() {
             return Err("a root is named by 64 hex digits");

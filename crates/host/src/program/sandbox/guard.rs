@@ -88,6 +88,8 @@ pub(crate) struct GuardedJob {
     /// Whether processes that have left the group get `SIGTERM` too.
     pub(crate) signals_daemons: bool,
     pub(crate) behaviour: Behaviour,
+    /// Whether it is a dump script, which has done its work when it exits with 0.
+    pub(crate) is_script: bool,
 }
 
 impl GuardedJob {
@@ -193,7 +195,7 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
         fix_addresses()?;
     }
     let stopped = match (sandbox, job.traced.clone()) {
-        (None, None) => run_to_end(job.prepare_program()?, job.stop_of_program())?,
+        (None, None) => run_to_end(job.prepare_program()?, job.stop_of_program(), job.is_script)?,
         (sandbox, traced) => {
             // Without the file, the program is slower but gets the same times.
             let clock =
@@ -201,8 +203,11 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
             let traced = traced.map(|it| (it, clock));
             sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
             let stop = job.stop_of_init();
-            let ended = supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)?;
-            outcome_of_init(ended)
+            let is_script = job.is_script;
+            match supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)? {
+                Ended::OnRequest(_) | Ended::Judged(_) if is_script => Stopped::Killed,
+                ended => outcome_of_init(ended),
+            }
         }
     };
     // The guard kills itself, so it has no exit code. A failed write counts as a kill.
@@ -237,22 +242,26 @@ fn init(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     // Nobody can begin to trace this process once it is in the sandbox.
     job.traced.iter().try_for_each(|_| supervisor::wait_for_tracer())?;
     let stop = job.stop_of_program();
+    let is_script = job.is_script;
     if job.behaviour.is_process_one {
         let sandbox = sandbox.ok_or_else(|| sandbox_error(io::ErrorKind::Unsupported.into()))?;
         mounts::prepare_process_one().map_err(sandbox_error)?;
-        exit(run_to_end(ProcessRole::First(job, sandbox).command()?, stop)? as i32)
+        exit(run_to_end(ProcessRole::First(job, sandbox).command()?, stop, is_script)? as i32)
     }
     sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
     let _random_devices = job.traced.as_ref().map(tracer::install).transpose()?;
-    exit(run_to_end(job.prepare_program()?, stop)? as i32)
+    exit(run_to_end(job.prepare_program()?, stop, is_script)? as i32)
 }
 
 pub(super) fn sandbox_error(error: io::Error) -> io::Error {
     io::Error::other(format!("{NOT_CONFINED}: {error}"))
 }
 
-fn run_to_end(command: Command, stop: StopRules) -> io::Result<Stopped> {
+fn run_to_end(command: Command, stop: StopRules, is_script: bool) -> io::Result<Stopped> {
     Ok(match supervise(command, stop, None)? {
+        Ended::ByItself(status) if is_script && status.success() => Stopped::Clean,
+        // A signal from outside must not make half a dump look complete.
+        Ended::OnRequest(_) | Ended::Judged(_) if is_script => Stopped::Killed,
         Ended::OnRequest(_) => Stopped::Clean,
         Ended::Killed => Stopped::Killed,
         Ended::Judged(stopped) => stopped,

@@ -1,7 +1,7 @@
 //! Moves packed states into a backup and out of one, with the signatures that prove them.
 
 use super::{
-    FETCH_FILE, KEPT_PREFIX, KeptStates, PackedState, has_hash, open_bytes,
+    FETCH_FILE, KEPT_PREFIX, KeptStates, PackedState, STATE_PREFIX, has_hash, open_bytes,
     packed::{StateBytes, hash_packed, read_head},
 };
 use crate::program::{
@@ -152,8 +152,9 @@ impl KeptStates {
     /// Packs and opens the newest kept state, unless its replica has packed it. This writes only to
     /// the new folder `scratch`, and removes that again.
     pub fn open_unpacked(&self, scratch: &Path) -> Result<Option<OpenState>, FilesError> {
+        let Some(newest) = self.newest() else { return Ok(None) };
         make_folder(scratch).map_err(FilesError::at(scratch))?;
-        let packed = self.pack_newest_into(scratch);
+        let packed = self.pack_into(newest, scratch, STATE_PREFIX);
         let signatures = StateSignatures::default();
         Ok(remove(scratch).and(packed)?.map(|(state, bytes)| OpenState {
             state,

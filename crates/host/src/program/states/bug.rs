@@ -12,6 +12,8 @@ pub(super) enum StateBug {
     HashForgottenFirst,
     /// Files that served are marked as unchecked before they are moved aside.
     MarkBeforeMove,
+    /// A dump counts before the log has a call after it.
+    DumpCountsAtOnce,
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use super::{
     bug::{StateBug, seeded},
     folder::INDEX_FILE,
     has_hash,
+    manifest::{Manifest, read_manifest},
     packed::pack,
-    switch::{Manifest, read_manifest},
 };
 use crate::program::{
     FilesError,
@@ -73,15 +73,13 @@ impl KeptStates {
 
     /// A state without a stored hash passes.
     fn has_stored_hash(&self, manifest: &Manifest, folder: &Path) -> io::Result<bool> {
-        let own = self.states_in(folder)?.into_iter().max();
+        let (own, layout) = self.layouts_of(folder)?.into_iter().max().unzip();
         // Without an index, the hash of a new packing would depend on which versions are here.
         let can_pack =
             |state: &PackedState| state.next >= manifest.next && folder.join(INDEX_FILE).exists();
-        match (own.or_else(|| self.packed_file_of(manifest)).filter(can_pack), own) {
+        match (own.or_else(|| self.packed_file_of(manifest)).filter(can_pack), own.zip(layout)) {
             (Some(state), _) => Ok(pack(folder, manifest, None, hash_file)?.0 == state.digest),
-            (None, Some(state)) => {
-                has_hash(&self.layout_path(state.next, &state.digest), &state.digest)
-            }
+            (None, Some((state, layout))) => has_hash(&layout, &state.digest),
             (None, None) => Ok(true),
         }
     }

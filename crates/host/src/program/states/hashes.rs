@@ -3,9 +3,9 @@
 use super::{
     KeptStates,
     damage::STATE_DAMAGED,
+    manifest::Manifest,
     packed::pack,
     stamps::{ContentIds, HashCache},
-    switch::Manifest,
 };
 use crate::program::{
     FilesError,
@@ -37,7 +37,7 @@ impl KeptStates {
         let packed = pack(folder, manifest, shipped.as_deref(), |file| {
             let hash = cache.kept(file, ids.id(&short(file)?.metadata()?))?;
             if hash.is_none() {
-                self.distrust(folder, file)?;
+                self.distrust(folder, file, self.is_raw(manifest))?;
             }
             hash.ok_or_else(|| io::Error::other("a file is damaged"))
         })?;
@@ -65,16 +65,16 @@ impl KeptStates {
 
     /// Forgets what is known about unchanged files, because one has changed after all. If the
     /// instance can replay from a vouched state, this one is discarded. Otherwise it gets its true
-    /// hash, which the peers then contradict.
-    fn distrust(&self, folder: &Path, file: &Path) -> io::Result<()> {
+    /// hash, which the peers then contradict. Nobody would contradict raw files, so those always go.
+    fn distrust(&self, folder: &Path, file: &Path, is_raw: bool) -> io::Result<()> {
         // The file gets a new stamp, because its good copies have the old one as their id.
         fs::set_permissions(short(file)?, short(file)?.metadata()?.permissions())?;
         self.forget_stamps()?;
         let vouched = self.vouched().filter(|state| self.offered().contains(state));
         let others = self.all_kept().filter(|other| other != folder);
-        let is_discarded = others
-            .flat_map(|other| self.states_in(&other).unwrap_or_default())
-            .any(|state| Some(state) == vouched);
+        let mut others = others.flat_map(|other| self.states_in(&other).unwrap_or_default());
+        let is_local = is_raw && self.states_in(folder)?.is_empty();
+        let is_discarded = is_local || others.any(|state| Some(state) == vouched);
         if is_discarded {
             let note = folder.join("note");
             fs::remove_file(&note).and_then(|()| sync_parent(&note))?;

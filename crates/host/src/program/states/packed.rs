@@ -26,7 +26,7 @@ pub(crate) use layout::{Layout, StateBytes};
 use super::{
     folder::{FolderIndex, INDEX_FILE, TIMES_FILE},
     kept_layer,
-    switch::Manifest,
+    manifest::Manifest,
 };
 use crate::program::{
     FilesError,
@@ -330,12 +330,18 @@ impl Write for Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::files::hash_file;
+    use crate::program::{files::hash_file, states::manifest::Form};
     use quorate_types::{Index, UnixMillis};
 
     fn manifest() -> Manifest {
         let version = Digest([7; 32]);
-        Manifest { next: Index(9), time: UnixMillis(1), version, shipped: Some(version) }
+        Manifest {
+            next: Index(9),
+            time: UnixMillis(1),
+            version,
+            shipped: Some(version),
+            form: Form::Files,
+        }
     }
 
     /// Creates a folder with an instance's files. `local` is text that differs between replicas.

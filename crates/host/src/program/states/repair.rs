@@ -5,8 +5,8 @@
 
 use super::{
     KeptStates, PackedState,
+    manifest::{Manifest, read_manifest},
     served::ServedFiles,
-    switch::{Manifest, read_manifest},
 };
 use crate::program::{FilesError, files};
 use quorate_gateway::ProgramWarning;
@@ -46,6 +46,7 @@ impl KeptStates {
 
     /// The newest state goes first, so that a crash leaves a start point from which a replay works.
     fn give_up_states(&self, from: Index) -> io::Result<()> {
+        self.drop_pending_dump().map_err(io::Error::other)?;
         let mut wrong = Vec::from_iter(
             self.all_kept().filter_map(|folder| Some((read_manifest(&folder)?.next, folder))),
         );
@@ -107,6 +108,7 @@ mod tests {
                 time: UnixMillis(20),
                 version: start.version,
                 layer: None,
+                asks_dump: false,
             };
             states.switch(home, &start, true, &next).unwrap();
             assert_eq!((kept(states), &states.offered()[1..]), ((9, "tea".into()), &[state][..]));

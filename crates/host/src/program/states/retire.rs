@@ -3,7 +3,7 @@
 //! A folder is needed while it is the newest, while a state's layout names it, and while anybody
 //! reads it. Readers hold a lock, because a backup runs in another process.
 
-use super::{KeptStates, kept_layer, spare::StoreSpare, switch::read_manifest};
+use super::{KeptStates, kept_layer, manifest::read_manifest, spare::StoreSpare};
 use crate::program::{FilesError, files};
 use quorate_system::files::{ignore_not_found, rename};
 use quorate_types::Index;
@@ -76,7 +76,8 @@ impl KeptStates {
     }
 
     pub(super) fn retire_unused(&self) -> Result<(), FilesError> {
-        let committed = |folder: std::path::PathBuf| Some((read_manifest(&folder)?.next, folder));
+        self.drop_doubted_files()?;
+        let committed = |folder: std::path::PathBuf| Some((read_manifest(&folder)?.rank(), folder));
         let mut folders: Vec<_> = self.all_kept().filter_map(committed).collect();
         folders.sort();
         folders
@@ -88,15 +89,20 @@ impl KeptStates {
         let Some(lock) = FolderLock::exclusive(folder) else { return Ok(()) };
         let Some(manifest) = read_manifest(folder) else { return Ok(()) };
         let mut needed: Vec<_> = self.states_in(folder)?.iter().map(|state| state.next).collect();
-        if !needed.is_empty() || !self.has_reached(manifest.next.next()) {
+        let is_outranked = self.newest().is_some_and(|(newest, _)| newest.rank() > manifest.rank());
+        if !needed.is_empty() || !is_outranked {
             needed.push(manifest.next);
             return kept_layer::remove_others(folder, &needed);
         }
+        self.forget_states_in(folder)?;
         // This is durable before anybody patches the files.
         let retired = self.store.unfinished_folder()?;
         rename(folder, &retired)?;
         drop(lock);
         ignore_not_found(fs::remove_file(retired.join("note")))?;
+        if self.is_raw(&manifest) {
+            return self.retire_raw(&retired, &manifest);
+        }
         self.spare().replace_with_state(&retired, manifest.next)
     }
 
@@ -105,6 +111,15 @@ impl KeptStates {
     pub fn erase_before(&self, entry: Index) -> Result<(), FilesError> {
         // These may be older than every state.
         self.erase_unfinished_switches(entry)?;
+        // A backup may have been reading raw files when their dump was committed.
+        if self
+            .all_kept()
+            .filter_map(|folder| read_manifest(&folder))
+            .any(|kept| self.is_raw(&kept))
+        {
+            self.retire_unused()?;
+        }
+        self.before_dump().erase_until(entry)?;
         self.spare().erase_until(entry)?;
         let states = self.offered();
         let kept = self.all_kept().filter_map(|folder| Some(read_manifest(&folder)?.next));
@@ -131,7 +146,7 @@ impl KeptStates {
         }
     }
 
-    fn spare(&self) -> StoreSpare<'_> {
+    pub(super) fn spare(&self) -> StoreSpare<'_> {
         StoreSpare::of(&self.store)
     }
 }

@@ -3,24 +3,25 @@
 //! ```text
 //! DATA/rehearsal/         the scratch instance's private folder
 //! DATA/rehearsal-state/   what it has saved
+//! DATA/rehearsal-dump/    the dump of that
 //! ```
 //!
-//! Nothing here is made durable, and the next start of the replica removes both.
+//! Nothing here is made durable, and the next start of the replica removes all of it.
 
 use super::{
     KeptStates, StartPoint,
+    dumps::is_pending,
+    manifest::{Form, Manifest},
     retire::{FolderLock, lock_folder},
     start::KeptState,
-    switch::Manifest,
 };
 use crate::program::{
-    Author, FilesError, NoticeBoard, ProgramPlan,
-    files::{self, ROOTS, list_entries},
+    Author, DumpRules, FilesError, NoticeBoard, ProgramPlan,
+    files::{self, ROOTS},
 };
 use quorate_types::{Digest, Index, UnixMillis, Wire as _};
 use std::{
     fs,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -31,9 +32,11 @@ pub(crate) struct ScratchFiles {
     plan: ProgramPlan,
     last: StartPoint,
     /// Keeps the replica from reusing the last state's files, if it gets a newer one meanwhile.
-    _lock: Option<FolderLock>,
+    _locks: Vec<FolderLock>,
     /// The point after the switch, with the running version.
     saved: StartPoint,
+    /// The scripts that have dumped it.
+    loaders: Option<DumpRules>,
 }
 
 fn home_beside(home: &Path) -> PathBuf {
@@ -42,6 +45,10 @@ fn home_beside(home: &Path) -> PathBuf {
 
 fn saved_beside(home: &Path) -> PathBuf {
     home.with_file_name("rehearsal-state")
+}
+
+fn dump_beside(home: &Path) -> PathBuf {
+    home.with_file_name("rehearsal-dump")
 }
 
 /// A program may have locked its folders.
@@ -57,11 +64,19 @@ impl ScratchFiles {
         (next, time): (Index, UnixMillis),
     ) -> Result<Self, FilesError> {
         let home = home_beside(&configured.home);
+        let states = KeptStates::beside(&home);
+        let mut saved = StartPoint { next, time: Some(time), ..last.clone() };
+        // Without a call, a switch drops such a dump, and carries its raw files over.
+        if last.kept_folder().is_some_and(is_pending) {
+            saved.kept = states.newest().map(|(manifest, folder)| KeptState::of(folder, &manifest));
+        }
+        let folders = [&last, &saved].into_iter().filter_map(StartPoint::kept_folder);
         Ok(Self {
-            states: KeptStates::beside(&home),
+            states,
             plan: ProgramPlan { home, author: Author::Rehearser, ..configured.clone() },
-            _lock: last.kept_folder().map(lock_folder).transpose()?,
-            saved: StartPoint { next, time: Some(time), ..last.clone() },
+            _locks: folders.map(lock_folder).collect::<Result<_, _>>()?,
+            saved,
+            loaders: None,
             last,
         })
     }
@@ -71,7 +86,7 @@ impl ScratchFiles {
         let home = home_beside(&configured.home);
         // A full disk may keep this from waiting, and needs the removal most.
         let waited = if home.exists() { files::wait_for_previous(&home) } else { Ok(()) };
-        remove(&saved_beside(&home)).and(remove(&home)).and(waited)
+        remove(&saved_beside(&home)).and(remove(&dump_beside(&home))).and(remove(&home)).and(waited)
     }
 
     /// Returns how to start as the replica's instance did. A plan is `None` without its version.
@@ -81,7 +96,37 @@ impl ScratchFiles {
 
     /// Returns how to start a version after the switch.
     pub(crate) fn plan_of_saved(&self, version: Digest) -> Option<ProgramPlan> {
-        self.plan_at(&StartPoint { version, ..self.saved.clone() })
+        let mut plan = self.plan_at(&StartPoint { version, ..self.saved.clone() })?;
+        if let Some(inherits) = &mut plan.inherits
+            && self.loaders.is_some()
+        {
+            inherits.loaders.clone_from(&self.loaders);
+        }
+        Some(plan)
+    }
+
+    /// Returns the version that has written the saved files, if the switch to `new` dumps them, and
+    /// the scripts for that.
+    pub(crate) fn due_for(&self, new: Digest, asks_dump: bool) -> Option<(Digest, DumpRules)> {
+        let mut next = StartPoint { version: new, ..self.saved.clone() };
+        let kept = next.kept.as_mut()?;
+        if asks_dump && kept.form == Form::Files {
+            kept.form = Form::Due;
+        }
+        self.states.due_at(&next)
+    }
+
+    /// Keeps what these scripts have made of the saved files, in their place.
+    pub(crate) fn keep_dump(&mut self, scripts: DumpRules) -> Result<(), FilesError> {
+        let home = &self.plan.home;
+        let folder = dump_beside(home);
+        let to_error = FilesError::at(&folder);
+        remove(&folder)?;
+        let manifest = self.states.move_dump(home, &folder, &self.saved).map_err(&to_error)?;
+        fs::write(folder.join("note"), manifest.to_wire()).map_err(&to_error)?;
+        self.saved.kept = Some(KeptState::of(folder, &manifest));
+        self.loaders = Some(scripts);
+        remove(&saved_beside(home))
     }
 
     /// Likewise, but without any data.
@@ -92,6 +137,8 @@ impl ScratchFiles {
     fn plan_at(&self, start: &StartPoint) -> Option<ProgramPlan> {
         let mut plan = self.states.plan(start, &self.plan)?;
         plan.system = None;
+        // The live instance competes with it.
+        plan.saving.script_doublings = 1;
         plan.notices = NoticeBoard::reporting_to(drop);
         if let Some(inherits) = &mut plan.inherits {
             inherits.spare = None;
@@ -112,21 +159,17 @@ impl ScratchFiles {
         }
         self.states.write_index(home, &folder, &self.last).map_err(&to_error)?;
         let StartPoint { next, version, time, .. } = self.saved;
-        let shipped = Some(version);
-        let manifest = Manifest { next, time: time.unwrap_or_default(), version, shipped };
+        let time = time.unwrap_or_default();
+        let manifest = Manifest { next, time, version, shipped: Some(version), form: Form::Files };
         fs::write(folder.join("note"), manifest.to_wire()).map_err(&to_error)?;
-        self.saved.kept = Some(KeptState { folder, inode: None, shipped, position: None });
+        self.saved.kept = Some(KeptState::of(folder, &manifest));
         Ok(())
     }
 
     /// Returns the room that the files of a start take.
     pub(crate) fn bytes_of(plan: &ProgramPlan) -> u64 {
         let kept = plan.inherits.as_ref().map(|inherits| &inherits.kept);
-        let Some(folder) = kept.or(plan.files.as_ref()) else { return 0 };
-        // The copy reports what cannot be read.
-        let entries = list_entries(folder, false).unwrap_or_default();
-        let files = entries.iter().filter_map(|path| folder.join(path).symlink_metadata().ok());
-        files.map(|metadata| metadata.blocks() * 512).sum()
+        kept.or(plan.files.as_ref()).map_or(0, |folder| files::bytes_in(folder))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Keeps one outdated folder in the store, whose files the next start reuses.
 
 use crate::program::{FilesError, files, store_folder::StoreFolder};
-use quorate_system::files::ignore_not_found;
 use quorate_types::Index;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
@@ -19,7 +18,12 @@ pub(super) struct StoreSpare<'a> {
 
 impl<'a> StoreSpare<'a> {
     pub(super) fn of(store: &'a StoreFolder) -> Self {
-        Self { store, path: files::spare(store.path()) }
+        Self::at(store, files::spare(store.path()))
+    }
+
+    /// Returns another folder that is replaced and erased in the same way.
+    pub(super) fn at(store: &'a StoreFolder, path: PathBuf) -> Self {
+        Self { store, path }
     }
 
     /// Takes over an unfinished folder of the store, and removes the previous spare.
@@ -44,12 +48,7 @@ impl<'a> StoreSpare<'a> {
         if Index(noted.parse().unwrap_or(0)) > entry {
             return Ok(());
         }
-        let erase = || {
-            // A start must not take a spare that is half removed.
-            let moved = self.store.unfinished_folder()?;
-            ignore_not_found(fs::rename(&self.path, &moved))
-                .and_then(|()| files::remove_written(&moved))
-        };
-        erase().map_err(FilesError::at(&self.path))
+        // A start must not take a spare that is half removed.
+        self.store.remove_at_once(&self.path).map_err(FilesError::at(&self.path))
     }
 }

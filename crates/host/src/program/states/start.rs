@@ -3,7 +3,7 @@
 use super::{
     KeptStates,
     kept_layer::{self, KeptLayer},
-    switch::Manifest,
+    manifest::{Form, Manifest},
 };
 use crate::program::{FilesError, ProgramPlan, files, plan::InheritedFiles};
 use quorate_replica::instance::FIRST_INDEX;
@@ -34,6 +34,10 @@ impl StartPoint {
 
     pub(crate) fn kept_folder(&self) -> Option<&Path> {
         self.kept.as_ref().map(|kept| kept.folder.as_path())
+    }
+
+    pub(crate) fn is_dump(&self) -> bool {
+        self.kept.as_ref().is_some_and(|kept| kept.form == Form::Dump)
     }
 
     /// Reads the layer 2 at this point. Returns `None` at genesis.
@@ -72,6 +76,14 @@ pub(super) struct KeptState {
     pub(super) shipped: Option<Digest>,
     /// The position of the next record, on a chain with a layer 2.
     pub(super) position: Option<Position>,
+    pub(super) form: Form,
+}
+
+impl KeptState {
+    /// Describes a folder without a layer 2.
+    pub(super) fn of(folder: PathBuf, &Manifest { shipped, form, .. }: &Manifest) -> Self {
+        Self { inode: inode_of(&folder), folder, shipped, position: None, form }
+    }
 }
 
 impl KeptStates {
@@ -83,16 +95,17 @@ impl KeptStates {
     /// Returns the point from which the instance starts: the newest kept state, or else genesis
     /// with the version that the configuration names.
     pub(crate) fn start_point(&self, plan: &ProgramPlan) -> Result<StartPoint, FilesError> {
-        let Some((Manifest { next, time, version, shipped }, folder)) = self.newest() else {
+        let Some((manifest, folder)) = self.newest() else {
             return self.first_version(plan).map(StartPoint::genesis);
         };
+        let Manifest { next, time, version, .. } = manifest;
         if !self.versions().is_complete(&version) {
             // After a lost disk, the configuration may name the missing version.
             self.first_version(plan)?;
             self.versions().derive(&version)?;
         }
         let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
-        let kept = Some(KeptState { inode: inode_of(&folder), folder, shipped, position });
+        let kept = Some(KeptState { position, ..KeptState::of(folder, &manifest) });
         Ok(StartPoint { next, version, time: Some(time), kept })
     }
 
@@ -144,6 +157,8 @@ impl KeptStates {
             kept: kept.folder.clone(),
             shipped: kept.shipped.as_ref().map(files),
             spare: Some(files::spare(self.path())),
+            loaders: (kept.form == Form::Dump)
+                .then(|| self.scripts_of(&start.version).unwrap_or_default()),
         });
         let agreed = plan.agreed.clone().map(|agreed| match start.time {
             Some(time) => agreed.resuming_at(start.seed(), time).in_epoch_before(start.next),

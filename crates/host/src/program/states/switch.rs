@@ -5,20 +5,20 @@ use super::{
     bug::{StateBug, seeded},
     folder::FolderIndex,
     kept_layer::KeptLayer,
+    manifest::{Form, Manifest, write_manifest},
     packed::BY_FILE_MARK,
     retire::lock_folder,
     stamps::HashCache,
 };
 use crate::program::{
     FilesError, Preamble,
-    files::{self, ROOTS, sync_all},
+    files::{self, ROOTS},
 };
-use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::{
-    files::{make_folder, rename, write},
+    files::{make_folder, rename},
     locked,
 };
-use quorate_types::{Digest, Index, UnixMillis, Wire as _};
+use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -35,16 +35,23 @@ pub(crate) struct NextState {
     pub(crate) version: Digest,
     /// The layer, on a chain with a layer 2.
     pub(crate) layer: Option<KeptLayer>,
+    /// Whether a quorum has voted for a dump at this checkpoint.
+    pub(crate) asks_dump: bool,
 }
 
-/// The record that describes and commits a [`KeptState`].
-#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
-pub(super) struct Manifest {
-    pub(super) next: Index,
-    pub(super) time: UnixMillis,
-    pub(super) version: Digest,
-    /// The version whose shipped files are in the folder, or `None` if no files were kept.
-    pub(super) shipped: Option<Digest>,
+impl StartPoint {
+    /// Returns the form of the state that follows this point. Every member finds the same one, even
+    /// if it lacks the next version.
+    fn form_after(&self, has_executed: bool, state: &NextState) -> Form {
+        let carried = if has_executed { None } else { self.kept.as_ref() };
+        let has_files = has_executed || carried.is_some_and(|kept| kept.shipped.is_some());
+        match carried.map(|kept| kept.form) {
+            Some(Form::Dump) => Form::Dump,
+            _ if !has_files || state.version != self.version => Form::Files,
+            _ if state.asks_dump => Form::Due,
+            form => form.unwrap_or(Form::Files),
+        }
+    }
 }
 
 impl KeptStates {
@@ -61,7 +68,8 @@ impl KeptStates {
         has_executed: bool,
         state: &NextState,
     ) -> Result<(), FilesError> {
-        let NextState { next, time, version, ref layer } = *state;
+        let NextState { next, time, version, ref layer, .. } = *state;
+        let form = start.form_after(has_executed, state);
         let _committing = locked(&COMMITTING);
         // This state or a later one was fetched while the instance was catching up.
         if self.has_reached(next) {
@@ -83,7 +91,8 @@ impl KeptStates {
                 self.remove_kept(&folder)?;
                 make_folder(&folder).map_err(&to_error)?;
                 if seeded(StateBug::NoteBeforeFiles) {
-                    write_manifest(&folder, &Manifest { next, time, version, shipped: None })?;
+                    let empty = Manifest { next, time, version, shipped: None, form: Form::Files };
+                    write_manifest(&folder, &empty)?;
                 }
                 for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
                     fs::rename(from, folder.join(to)).map_err(&to_error)?;
@@ -99,8 +108,9 @@ impl KeptStates {
             }
         };
         layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
-        write_manifest(&folder, &Manifest { next, time, version, shipped })?;
+        write_manifest(&folder, &Manifest { next, time, version, shipped, form })?;
         drop(lock);
+        self.drop_pending_dump()?;
         self.versions().drop_replaced_roots([&start.version, &version]);
         self.remove_older_states()
     }
@@ -182,19 +192,15 @@ impl KeptStates {
         fs::write(files::work(home).join("shop.db"), text).unwrap();
         let (version, _) = states.versions().add("run", None).unwrap();
         let start = StartPoint::genesis(version);
-        let state = NextState { next: Index(next), time: UnixMillis(next), version, layer: None };
+        let state = NextState {
+            next: Index(next),
+            time: UnixMillis(next),
+            version,
+            layer: None,
+            asks_dump: false,
+        };
         states.switch(home, &start, true, &state).unwrap();
         states.pack_newest().unwrap();
         states
     }
-}
-
-pub(super) fn read_manifest(folder: &Path) -> Option<Manifest> {
-    Manifest::from_wire(&fs::read(folder.join("note")).ok()?, 256).ok()
-}
-
-/// Commits a state, after making all its files durable.
-pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
-    sync_all(folder).map_err(FilesError::at(folder))?;
-    write(&folder.join("note"), manifest.to_wire()).map_err(FilesError::at(folder))
 }

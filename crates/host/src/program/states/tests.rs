@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+mod dumps;
 mod killing;
 mod layer2;
 mod model;
@@ -24,6 +25,7 @@ fn plan_in(folder: &Path) -> ProgramPlan {
         files: Some(folder.join("shop")),
         root: None,
         env_file: None,
+        further: Default::default(),
         inherits: None,
         system: None,
         saving: Default::default(),
@@ -101,7 +103,7 @@ impl Fixture {
 }
 
 fn at(next: u64, version: Digest) -> NextState {
-    NextState { next: Index(next), time: TIME, version, layer: None }
+    NextState { next: Index(next), time: TIME, version, layer: None, asks_dump: false }
 }
 
 fn owned(files: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -276,6 +278,7 @@ pub(super) fn checkpoint(Fixture { states, plan, .. }: &Fixture, next: u64, text
     states.plan(&start, plan).unwrap().create_folder(None).unwrap();
     fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
     let state = NextState {
+        asks_dump: false,
         next: Index(next),
         time: UnixMillis(next),
         version: start.version,

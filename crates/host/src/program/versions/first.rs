@@ -51,6 +51,7 @@ impl ProgramVersions {
             Err(
                 error @ (FilesError::Root { .. }
                 | FilesError::Image { .. }
+                | FilesError::Script { .. }
                 | FilesError::EnvFile { .. }),
             ) => {
                 tracing::warn!(code = error.code(), "{error}")

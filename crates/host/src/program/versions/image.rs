@@ -67,7 +67,7 @@ impl ImageFolders {
 }
 
 /// How a stored image starts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ImageStart {
     /// Its unpacked files.
     pub(crate) root: PathBuf,

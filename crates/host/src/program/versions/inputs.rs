@@ -1,7 +1,8 @@
-//! What a version needs besides its folder: its root and its variables. Versions share both.
+//! What a version needs besides its folder: its root, its variables and its scripts. Versions
+//! share those.
 
 use super::{ProgramVersions, image::ImageStart};
-use crate::program::{FilesError, Preamble, ProgramPlan};
+use crate::program::{DumpScript, FilesError, Preamble, ProgramPlan};
 use quorate_types::Digest;
 use std::collections::BTreeMap;
 
@@ -25,6 +26,7 @@ impl ProgramVersions {
         if let Some(hash) = rules.env_file_hash() {
             variables.extend(self.read_env_file(&hash)?.variables);
         }
+        rules.scripts().try_for_each(|hash| self.read_script(&hash).map(drop))?;
         Ok(PreparedInputs { image, variables })
     }
 
@@ -41,6 +43,8 @@ impl ProgramVersions {
         {
             missing.push(("--env-file", hash));
         }
+        let scripts = rules.scripts().filter(|hash| !self.has_script(hash));
+        missing.extend(scripts.map(|hash| ("--dump", hash)));
         missing
     }
 
@@ -56,6 +60,9 @@ impl ProgramVersions {
             && source.roots().archive(root).path.exists()
         {
             self.roots().add(root, &source.roots().archive(root).path)?;
+        }
+        for hash in rules.scripts().filter(|hash| source.has_script(hash)) {
+            self.add_script(&source.read_script(&hash)?)?;
         }
         match rules.env_file_hash() {
             Some(hash) if source.env_file_path(&hash).exists() => {
@@ -75,6 +82,11 @@ impl ProgramVersions {
             && archive.exists()
         {
             self.roots().add(root, archive)?;
+        }
+        if rules.scripts().any(|hash| !self.has_script(&hash)) {
+            for path in plan.further.scripts.iter().filter(|path| path.exists()) {
+                self.add_script(&DumpScript::read(path)?)?;
+            }
         }
         match (rules.env_file_hash(), &plan.env_file) {
             (Some(hash), Some(file)) if file.exists() => self.copy_env_file(&hash, file),

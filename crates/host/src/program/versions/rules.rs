@@ -1,7 +1,9 @@
 //! Decides which rules a deployed version gets.
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
-use crate::program::{FilesError, ImageRules, Mechanism, Preamble, rules::edition::Behaviour};
+use crate::program::{
+    DumpRules, FilesError, ImageRules, Mechanism, Preamble, rules::edition::Behaviour,
+};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 
@@ -106,7 +108,9 @@ impl Preamble {
         let root = asked.root.or(last.root).filter(|root| root != Self::NONE);
         let env_file = asked.env_file.or(last.env_file).filter(|hash| hash != Self::NONE);
         let again = last.again;
-        let rules = Self { checkpoint_entries, root, image, env_file, volatile, again, ..base }
+        let dump = DumpRules::inherit(asked.dump, last.dump);
+        let base = Self { checkpoint_entries, root, image, env_file, volatile, ..base };
+        let rules = Self { dump, again, ..base }
             .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
             .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
         rules.check().map_err(io::Error::other).and(Ok(rules))
@@ -142,6 +146,7 @@ pub(super) fn find_missing(
     // An image is never inherited, but its volumes and its port are.
     for rules in &mut known {
         rules.image = next_image(asked, rules).unwrap_or_default();
+        rules.dump = DumpRules::inherit(asked.dump.clone(), rules.dump.take());
         if asked.image.is_some() {
             rules.root.clone_from(&asked.root);
         }
@@ -161,6 +166,8 @@ pub(super) fn find_missing(
         all = vary(&all, &known, |rules| &mut rules.root);
         all = vary(&all, &known, |rules| &mut rules.image);
         all = vary(&all, &known, |rules| &mut rules.env_file);
+        all.retain(|rules| rules.check().is_ok());
+        all = vary(&all, &known, |rules| &mut rules.dump);
         all.retain(|rules| rules.check().is_ok());
         for again in AGAIN {
             for command in all.iter().map(|rules| Preamble { again, ..rules.clone() }.join(line)) {

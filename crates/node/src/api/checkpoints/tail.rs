@@ -1,9 +1,9 @@
 //! Reads the log since the program's last switch, and says when a replica should vote.
 
-use quorate_host::CheckpointVote;
+use quorate_host::{CheckpointKind, CheckpointVote, CheckpointVoters};
 use quorate_proof::{ChainRules, Entry};
 use quorate_replica::{deploy, reads::PROBE_PATH, was_called};
-use quorate_types::{Committee, Index, LogItem, ReplicaId, Tally, UnixMillis};
+use quorate_types::{Committee, Index, LogItem, ReplicaId, UnixMillis};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -13,13 +13,13 @@ pub(super) struct Tail {
     /// The first entry that has not been read.
     pub(super) next: Index,
     vote_entries: u64,
-    has_call: bool,
+    pub(super) has_call: bool,
     /// Whether a deployment was decided, so that a switch comes anyway.
     has_decision: bool,
     /// The time of the first request of a client.
     pub(super) first_request: Option<UnixMillis>,
-    /// For each member, the newest switch that a vote in this epoch has named.
-    votes: BTreeMap<ReplicaId, Index>,
+    /// For each member and kind, the newest switch that a vote in this epoch has named.
+    votes: BTreeMap<(ReplicaId, CheckpointKind), Index>,
 }
 
 impl Tail {
@@ -41,12 +41,12 @@ impl Tail {
             self.votes.clear();
         }
         let Some(exchange) = &item.exchange else { return };
-        if let Some(CheckpointVote { replica, since }) =
+        if let Some(CheckpointVote { replica, since, kind }) =
             CheckpointVote::in_exchange(chain, exchange)
         {
             self.vote_entries += 1;
             // Anybody can send an old vote again.
-            let newest = self.votes.entry(replica).or_insert(since);
+            let newest = self.votes.entry((replica, kind)).or_insert(since);
             *newest = since.max(*newest);
         }
         self.has_call |= was_called(chain, exchange);
@@ -59,55 +59,70 @@ impl Tail {
         }
     }
 
-    fn voters(&self, since: Index, committee: Committee) -> Tally {
-        let voters = self.votes.iter().filter(|(_replica, named)| **named == since);
-        Tally::of(committee, voters.map(|(replica, _named)| *replica))
+    pub(super) fn voters(&self, since: Index, committee: Committee) -> CheckpointVoters {
+        let mut voters = CheckpointVoters::new(committee);
+        for ((replica, kind), _named) in
+            self.votes.iter().filter(|(_voter, named)| **named == since)
+        {
+            voters.add(*replica, *kind);
+        }
+        voters
     }
 
     /// Whether a switch follows without any further vote.
     pub(super) fn is_decided(&self, committee: Committee) -> bool {
-        self.has_decision || self.voters(self.since, committee).is_quorum()
+        self.has_decision || self.voters(self.since, committee).decision().is_some()
+    }
+
+    pub(super) fn has_cast(&self, CheckpointVote { replica, since, kind }: CheckpointVote) -> bool {
+        self.votes.get(&(replica, kind)) >= Some(&since)
     }
 
     pub(super) fn has_voted(&self, replica: ReplicaId, since: Index) -> bool {
-        self.votes.get(&replica) >= Some(&since)
+        let kinds = [CheckpointKind::Plain, CheckpointKind::Dump];
+        kinds.into_iter().any(|kind| self.has_cast(CheckpointVote { replica, since, kind }))
     }
 
-    /// Whether the log has passed a multiple of the interval. Votes do not count, or they would
-    /// feed a short interval.
-    pub(super) fn has_passed(&self, interval: u64) -> bool {
+    /// Whether the log has passed a multiple of the interval after an entry. Votes do not count, or
+    /// they would feed a short interval.
+    pub(super) fn has_passed(&self, interval: u64, after: Index) -> bool {
         let end = self.next.0 - self.vote_entries;
-        self.has_call && end / interval > self.since.0 / interval
+        self.has_call && end / interval > after.0 / interval
     }
 
     /// Returns the switch after which a correct member wants a checkpoint that lacks votes.
     pub(super) fn wanted_by_others(&self, committee: Committee) -> Option<Index> {
-        let is_backed = |since: &Index| self.voters(*since, committee).has_one_correct();
+        let is_backed = |since: &Index| self.voters(*since, committee).all.has_one_correct();
         let newest = self.votes.values().copied().filter(is_backed).max()?;
-        (newest >= self.since && !self.voters(newest, committee).is_quorum()).then_some(newest)
+        let is_open = self.voters(newest, committee).decision().is_none();
+        (newest >= self.since && is_open).then_some(newest)
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use quorate_replica::reads::probe;
     use quorate_types::{Exchange, FaultModel, Request, Response, Salt};
 
-    const SINCE: Index = Index(15);
+    pub(in super::super) const SINCE: Index = Index(15);
 
-    fn committee() -> Committee {
+    pub(in super::super) fn committee() -> Committee {
         Committee::new(4, FaultModel::Bft).unwrap()
     }
 
     /// `c` is a call, `e` ends an epoch, and `2@15` is the vote of replica 2 for that switch.
-    fn tail(entries: &str) -> Tail {
+    /// `d2@15` is its vote for a dump.
+    pub(in super::super) fn tail(entries: &str) -> Tail {
         let mut tail = Tail::new(SINCE);
         for word in entries.split(' ') {
             let (request, status) = match word.split_once('@') {
                 Some((replica, since)) => {
-                    let replica = ReplicaId(replica.parse().unwrap());
-                    let vote = CheckpointVote { replica, since: Index(since.parse().unwrap()) };
+                    let is_dump = replica.starts_with('d');
+                    let kind = if is_dump { CheckpointKind::Dump } else { CheckpointKind::Plain };
+                    let replica = ReplicaId(replica.trim_start_matches('d').parse().unwrap());
+                    let since = Index(since.parse().unwrap());
+                    let vote = CheckpointVote { replica, since, kind };
                     (vote.acceptance().into_request(Salt([0; 16])), 409)
                 }
                 None => (Request { path: "/".into(), ..probe(Salt([0; 16])) }, 200),
@@ -124,9 +139,9 @@ mod tests {
 
     #[test]
     fn an_interval_passes_only_with_a_call_and_not_by_votes() {
-        assert!(tail("c c c c c").has_passed(10));
-        assert!(!tail("c c c c 3@1 3@1 3@15").has_passed(10));
-        assert!(!tail("e e e e e").has_passed(10));
+        assert!(tail("c c c c c").has_passed(10, SINCE));
+        assert!(!tail("c c c c 3@1 3@1 3@15").has_passed(10, SINCE));
+        assert!(!tail("e e e e e").has_passed(10, SINCE));
     }
 
     #[test]

@@ -84,7 +84,10 @@ impl Table {
              group; after a split, a restart reserves more"
             );
         }
-        let restart = config.program().map(|it| it.switch_timeout()).unwrap_or_default();
+        let restart = config
+            .program()
+            .map(|plan| plan.switch_timeout() + plan.dump_timeout())
+            .unwrap_or_default();
         let gateways = |group| {
             let order = self.followed.endpoints(group);
             let client = client

@@ -58,7 +58,8 @@ fn run(version: Version<'_>, written: &str) -> (Fixture, Digest) {
 }
 
 fn keep(Fixture { states, plan, .. }: &Fixture, version: Digest) {
-    let state = NextState { next: Index(5), time: UnixMillis(5), version, layer: None };
+    let state =
+        NextState { next: Index(5), time: UnixMillis(5), version, layer: None, asks_dump: false };
     states.switch(&plan.home, &states.start_point(plan).unwrap(), true, &state).unwrap();
 }
 

@@ -58,7 +58,13 @@ impl Instance {
         let Self { fixture, start, .. } = self;
         let (version, layer) =
             (version.unwrap_or(start.version), Some(KeptLayer::at(Position(next))));
-        let state = NextState { next: Index(next), time: UnixMillis(next), version, layer };
+        let state = NextState {
+            next: Index(next),
+            time: UnixMillis(next),
+            version,
+            layer,
+            asks_dump: false,
+        };
         fixture.states.switch(&fixture.plan.home, &start, true, &state).unwrap();
         Self::start(fixture, next)
     }

@@ -151,7 +151,13 @@ impl Store {
     fn switch(&self, next: u64, has_executed: bool) {
         let start = self.states.start_point(&self.plan).unwrap();
         let layer = (self.member.role != Role::Replica).then(|| KeptLayer::at(Position(next)));
-        let state = NextState { next: Index(next), time: TIME, version: start.version, layer };
+        let state = NextState {
+            next: Index(next),
+            time: TIME,
+            version: start.version,
+            layer,
+            asks_dump: false,
+        };
         self.states.switch(&self.plan.home, &start, has_executed, &state).unwrap();
     }
 

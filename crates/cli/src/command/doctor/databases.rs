@@ -1,0 +1,44 @@
+//! Recognises a database among a program's files, and chooses its built-in dump script.
+
+use super::{instances::Service, settings::Settings};
+use quorate_config::init::ProgramSpec;
+use quorate_host::program::{DumpRules, DumpScript};
+use std::path::{Path, PathBuf};
+
+/// A file that only this database has, and its script.
+const MARKS: [(&str, &str); 2] = [("global/pg_control", "postgres"), ("ibdata1", "mariadb")];
+
+/// Adds a script for each image that has such a file and no script. Returns whether it has.
+pub(super) fn add_scripts<'a>(
+    settings: &mut Settings,
+    files: impl Iterator<Item = &'a PathBuf>,
+) -> bool {
+    let Service::Managed(spec) = &mut settings.service else { return false };
+    add_to(spec, files)
+}
+
+fn add_to<'a>(spec: &mut ProgramSpec, files: impl Iterator<Item = &'a PathBuf>) -> bool {
+    let count = spec.scripts.len();
+    for file in files {
+        let found = MARKS.into_iter().find(|(mark, _script)| file.ends_with(mark));
+        if let Some(Ok(script)) = found.map(|(_mark, name)| DumpScript::named(Path::new(name))) {
+            spec.scripts.entry(DumpRules::OWN.to_owned()).or_insert(script);
+        }
+    }
+    spec.scripts.len() > count && spec.rules().check().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_gets_its_script_once_and_only_in_edition_4() {
+        let files = ["work/shop.db", "work/var/lib/mysql/ibdata1"].map(PathBuf::from);
+        let mut spec = ProgramSpec::default();
+        assert!(!add_to(&mut spec, files[..1].iter()));
+        assert!(add_to(&mut spec, files.iter()) && !add_to(&mut spec, files.iter()));
+        assert_eq!(spec.scripts[DumpRules::OWN].source, Path::new("mariadb"));
+        assert!(!add_to(&mut ProgramSpec { edition: Some(3), ..Default::default() }, files.iter()));
+    }
+}

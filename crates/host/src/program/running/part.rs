@@ -1,0 +1,383 @@
+//! Starts and stops one sandbox of a program, with its guard.
+
+use super::{idle, output::ProgramOutput};
+use crate::{
+    agreed::{self, AgreedError, PreparedCommand},
+    program::{
+        Author, DumpRules, DumpScript, FilesError, Mechanism, Preamble, ProgramError, ProgramPlan,
+        clock_file::ClockFile,
+        files,
+        messages::{GuardMessage, TracedProgram},
+        plan::InheritedFiles,
+        port::ProgramPorts,
+        preload,
+        rules::{edition::Behaviour, mechanism::AGREED_PORT},
+        sandbox::{
+            self, Sandbox, environment,
+            guard::{GuardedJob, ProcessRole},
+            launch,
+            stop::Stopped,
+        },
+        states::folder,
+        versions::{
+            PreparedInputs,
+            image::{ImageStart, OutsideWrites},
+        },
+    },
+    text::quote_for_shell,
+};
+use quorate_system::Child;
+use quorate_types::UnixMillis;
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf, absolute},
+    time::Duration,
+};
+use tokio::process::Command;
+use tracing::debug;
+
+/// How long the guard may take to stop the program before the replica kills both.
+const STOP_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long a program whose files are kept may go on working before it gets `SIGTERM`.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The name of a running script among the modules, which are read-only.
+const SCRIPT_FILE: &str = "dump";
+
+/// What runs in one sandbox.
+#[derive(Clone, Debug)]
+pub(super) struct Part {
+    /// The name under which [`DumpRules`] has its script.
+    pub(super) name: String,
+    pub(super) plan: ProgramPlan,
+    image: Option<ImageStart>,
+    variables: BTreeMap<String, String>,
+    /// The script that runs instead of its command, and its argument.
+    script: Option<(DumpScript, &'static str)>,
+}
+
+/// A part whose folders were checked. No process may use those before it starts.
+pub(super) struct PreparedPart {
+    part: Part,
+    command: PreparedCommand,
+}
+
+#[derive(Debug)]
+pub(super) struct RunningPart {
+    command: String,
+    /// The port on which it believes that it listens.
+    pub(super) seen_port: u16,
+    pub(super) guard: Child,
+    pub(super) output: ProgramOutput,
+    pub(super) is_traced: bool,
+    lock: PathBuf,
+    clock_file: Option<ClockFile>,
+    outside_writes: Option<OutsideWrites>,
+    _ports: ProgramPorts,
+    _system_watch: Option<std::sync::mpsc::Sender<()>>,
+}
+
+impl Part {
+    pub(super) fn own(plan: ProgramPlan, inputs: PreparedInputs) -> Self {
+        let PreparedInputs { image, variables } = inputs;
+        Self { name: DumpRules::OWN.to_owned(), plan, image, variables, script: None }
+    }
+
+    /// Returns the run of a script in this part's place. Each verb has its own seed.
+    pub(super) fn with_script(&self, script: DumpScript, verb: &'static str) -> Self {
+        let mut part = self.clone();
+        if let Some(agreed) = &mut part.plan.agreed {
+            agreed.start_seed += &format!(" {verb}");
+        }
+        part.plan.system = None;
+        Self { script: Some((script, verb)), ..part }
+    }
+
+    /// Checks and fills its volumes, and writes the files that it may only read.
+    pub(super) fn prepare(mut self) -> Result<PreparedPart, ProgramError> {
+        let plan = &self.plan;
+        if let Some(image) = &self.image {
+            let last_files = plan.inherits.as_ref().and_then(InheritedFiles::shipped);
+            image.fill_volumes(
+                &plan.home,
+                plan.start_time(),
+                last_files != plan.files.as_deref(),
+            )?;
+        }
+        let script_words = self.script_words();
+        let line = match (&mut self.image, script_words) {
+            (Some(image), words) => {
+                image.command.words = words.unwrap_or(std::mem::take(&mut image.command.words));
+                String::new()
+            }
+            (None, Some(words)) => {
+                Vec::from_iter(words.iter().map(|word| quote_for_shell(word))).join(" ")
+            }
+            (None, None) => plan.line().to_owned(),
+        };
+        let mut command = plan.load_modules(&plan.rules(), &line)?;
+        if let Some((script, _verb)) = &self.script {
+            let modules = files::agreed(&plan.home);
+            fs::create_dir_all(&modules)
+                .and_then(|()| fs::write(modules.join(SCRIPT_FILE), script.text()))
+                .map_err(FilesError::at(&modules))?;
+            command.variables.push(("QUORATE_STATE_FOLDERS", self.list_state_folders()));
+        }
+        command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
+        Ok(PreparedPart { part: self, command })
+    }
+
+    /// The interpreter is named, because the data folder may forbid executing files.
+    fn script_words(&self) -> Option<Vec<String>> {
+        let (script, verb) = self.script.as_ref()?;
+        let path = files::agreed(self.plan.seen_home()).join(SCRIPT_FILE);
+        Some([script.interpreter(), vec![path.display().to_string(), (*verb).to_owned()]].concat())
+    }
+
+    /// Returns one line for each folder in which a script finds the data.
+    fn list_state_folders(&self) -> String {
+        let folders = match &self.image {
+            Some(image) => {
+                let volumes = image.folders.volumes.iter();
+                Vec::from_iter(volumes.map(|volume| Path::new("/").join(&volume.target)))
+            }
+            None => files::ROOTS.map(|root| self.plan.seen_home().join(root)).into(),
+        };
+        Vec::from_iter(folders.iter().map(|folder| folder.to_string_lossy())).join("\n")
+    }
+}
+
+impl PreparedPart {
+    /// Starts its guard, and lets it begin.
+    pub(super) async fn start(
+        self,
+        ports: ProgramPorts,
+        is_worker: bool,
+    ) -> Result<RunningPart, ProgramError> {
+        let plan = &self.part.plan;
+        let messages = plan.tracer_start(is_worker)?;
+        let mut running = self.spawn(ports).map_err(|error| plan.start_error(&error))?;
+        for message in messages {
+            running.tell_tracer(message).await;
+        }
+        Ok(running)
+    }
+
+    fn spawn(&self, claimed: ProgramPorts) -> io::Result<RunningPart> {
+        let Part { plan, image, script, .. } = &self.part;
+        let image = image.as_ref();
+        let rules = plan.rules();
+        let is_traced = rules.has(Mechanism::Trace);
+        let usual_port = if is_traced { AGREED_PORT } else { claimed.main.number() };
+        let port = image.map_or(usual_port, |image| image.port);
+        image.iter().try_for_each(|image| image.command.restore_stop_signal())?;
+        let sandbox = Sandbox::of(plan, &claimed, image.map(|image| image.folders.clone()))?;
+        let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
+        // The file's mapping would move fixed addresses, unless every machine allows it.
+        let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
+        let clock_file = is_fast.then(|| ClockFile::create(&rules)).and_then(Result::ok);
+        let has_library = clock_file.is_some()
+            && rules.edition >= preload::EDITION_MIN
+            && preload::write(&plan.home).is_ok();
+        let system_watch = match &plan.system {
+            Some(watch) if is_traced => Some(watch.start(plan)?),
+            _ => None,
+        };
+        let traced = is_traced.then(|| TracedProgram {
+            port: claimed.main.number(),
+            seen_port: port,
+            spare_ports: claimed.spares(),
+            folders,
+            clock_file: clock_file.as_ref().map(ClockFile::path),
+            opened: system_watch.is_some().then(|| files::opened(&plan.home)),
+            ..plan.traced(image)
+        });
+        let job = GuardedJob {
+            line: plan.expand(&self.command.command, port),
+            image: image.map(|image| image.command.clone()),
+            library: has_library.then(|| preload::path(plan.seen_home())),
+            openssl_library: plan.write_openssl_library()?,
+            lock: files::lock(&plan.home),
+            descriptors: rules.descriptors(),
+            umask: rules.folder.then_some(folder::UMASK),
+            traced,
+            has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
+            signals_daemons: rules.edition > 0,
+            behaviour: Behaviour::of(&rules),
+            is_script: script.is_some(),
+        };
+        let (guard, output) = self.start_guard(&ProcessRole::Guard(job, sandbox), port)?;
+        let command =
+            if image.is_some() { plan.line().into() } else { plan.expand(plan.line(), port) };
+        Ok(RunningPart {
+            command,
+            seen_port: port,
+            guard,
+            output,
+            is_traced,
+            lock: files::lock(&plan.home),
+            clock_file,
+            outside_writes: image
+                .map(|image| OutsideWrites::new(&plan.home, &image.root, plan.notices.clone())),
+            _ports: claimed,
+            _system_watch: system_watch,
+        })
+    }
+
+    fn start_guard(&self, role: &ProcessRole, port: u16) -> io::Result<(Child, ProgramOutput)> {
+        let plan = &self.part.plan;
+        let (reader, writer) = io::pipe()?;
+        let mut command = Command::from(role.command()?);
+        command
+            .env_clear()
+            .envs(environment::variables(plan.seen_home(), port, &plan.rules()))
+            .envs(self.command.variables.iter().map(|(name, value)| (name, value)))
+            .envs(plan.variables.iter().map(|(name, value)| (name, value)))
+            .current_dir(files::work(&plan.home))
+            .stdout(writer.try_clone()?)
+            .stderr(writer);
+        let guard = Child::start_guard(&mut command)?;
+        let text = plan.readiness.output.as_deref().unwrap_or_default();
+        let output = ProgramOutput::follow_and_search(
+            reader,
+            files::log(&plan.home),
+            text,
+            plan.notices.clone(),
+        )?;
+        Ok((guard, output))
+    }
+}
+
+impl ProgramPlan {
+    /// Writes the modules for the agreed values, and makes a command line load them.
+    fn load_modules(&self, rules: &Preamble, line: &str) -> Result<PreparedCommand, ProgramError> {
+        let Some(agreed) = &self.agreed else {
+            return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
+        };
+        let seen = files::agreed(self.seen_home());
+        let folder = files::agreed(&self.home);
+        let mut prepared = agreed.prepare_seen_at(&folder, &seen, line)?;
+        if rules.edition > 0 {
+            prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
+        }
+        if rules.has(Mechanism::Java) {
+            prepared = prepared.with_java_agent(&folder, &seen).map_err(FilesError::at(&folder))?;
+        }
+        if rules.has(Mechanism::Trace) {
+            prepared = prepared.under_tracer(&seen);
+            if rules.edition >= 3 {
+                agreed::use_traced_databases(&folder).map_err(FilesError::at(&folder))?;
+            }
+        } else if rules.edition > 0 {
+            let [folder, seen] = [&self.home, self.seen_home()].map(files::temporary);
+            prepared = prepared.counting_starts(&folder, &seen).map_err(FilesError::at(&folder))?;
+        }
+        Ok(prepared)
+    }
+
+    /// Returns the messages that the tracer needs before the program starts.
+    fn tracer_start(&self, is_worker: bool) -> Result<Vec<GuardMessage>, AgreedError> {
+        let Some(agreed) = &self.agreed else { return Ok(vec![GuardMessage::Start(None)]) };
+        let seed = quorate_proof::sha256(agreed.start_seed.as_bytes());
+        let begin = (!is_worker).then_some(GuardMessage::Begin(seed, UnixMillis(agreed.start_ms)));
+        Ok(begin.into_iter().chain([GuardMessage::Start(Some(agreed.secret()?.secret))]).collect())
+    }
+
+    /// Returns what the tracer has to know, as far as it is equal at every start.
+    fn traced(&self, image: Option<&ImageStart>) -> TracedProgram {
+        let rules = self.rules();
+        let mut behaviour = Behaviour::of(&rules);
+        // Otherwise a crash just after an answer would stop every replay.
+        behaviour.ends_with_servers &= !self.saving.survives_crashes;
+        TracedProgram {
+            gate_port: self.gate_port,
+            is_sealed: self.author == Author::Rehearser,
+            own_ports: rules.own_ports.clone().unwrap_or_default(),
+            names_root: rules.root.is_some() && rules.edition >= 3,
+            edition: rules.edition,
+            behaviour,
+            edits_go: rules.has(Mechanism::Go),
+            stop_signal: image.map_or(libc::SIGTERM, |image| image.command.stop_signal),
+            state_folders: image.map(|image| image.folders.of_state()).unwrap_or_default(),
+            user: image.map(|image| image.user.clone()).unwrap_or_default(),
+            owners: image.and_then(|image| absolute(&image.owners).ok()).unwrap_or_default(),
+            ..TracedProgram::default()
+        }
+    }
+
+    /// Writes that library if the program needs it, and returns where the program sees it.
+    fn write_openssl_library(&self) -> io::Result<Option<PathBuf>> {
+        let rules = self.rules();
+        let has_agreed_bytes = rules.has(Mechanism::Trace) && self.agreed.is_some();
+        if !has_agreed_bytes || !Behaviour::of(&rules).agrees_openssl {
+            return Ok(None);
+        }
+        preload::write_openssl(&self.home)?;
+        Ok(Some(preload::openssl_path(self.seen_home())))
+    }
+
+    /// Replaces the placeholders in a command line.
+    fn expand(&self, command: &str, port: u16) -> String {
+        command
+            .replace("{port}", &port.to_string())
+            .replace("{i}", &self.number.to_string())
+            .replace("{dir}", &quote_for_shell(&files::work(self.seen_home()).to_string_lossy()))
+    }
+}
+
+impl RunningPart {
+    pub(super) async fn tell_tracer(&mut self, message: GuardMessage) {
+        if let Some(clock_file) = &mut self.clock_file {
+            clock_file.follow(message);
+        }
+        if self.is_traced {
+            // The write fails only if the guard has exited, which the next call reports.
+            let _ = self.guard.write_input(&message.encode()).await;
+        }
+        if self.clock_file.as_ref().is_some_and(|clock_file| clock_file.publish().is_err()) {
+            // The program would keep an old time.
+            self.guard.kill_group();
+        }
+    }
+
+    pub(super) fn on_request(&mut self) {
+        if let Some(Err(error)) = self.outside_writes.as_mut().map(OutsideWrites::on_request) {
+            debug!(%error, "writes outside the volumes are not noticed yet");
+        }
+    }
+
+    pub(super) fn exit_error(&self) -> ProgramError {
+        ProgramError::Ended { command: self.command.clone(), output: self.output.final_lines() }
+    }
+
+    pub(super) async fn wait_until_idle(&self) {
+        if let Some(guard) = self.guard.pid() {
+            idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
+        }
+    }
+
+    pub(super) async fn stop(&mut self) {
+        // If the guard hangs and is killed, the sandbox's init stops the program.
+        self.guard.stop_guard(STOP_TIMEOUT).await;
+    }
+
+    /// Returns how it has ended, and its last output unless that was clean.
+    pub(super) async fn stop_after_saving(&mut self, grace: Duration) -> (Stopped, String) {
+        let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
+        // The write fails only if the guard has exited already.
+        let _ = self.guard.write_input(&GuardMessage::Save { grace_ms }.encode()).await;
+        self.guard.stop_guard(STOP_TIMEOUT + grace).await;
+        self.outcome()
+    }
+
+    /// Like [`Self::stop_after_saving`], once the guard has exited.
+    pub(super) fn outcome(&self) -> (Stopped, String) {
+        let stopped = match fs::read(&self.lock).as_deref() {
+            Ok([number]) => Stopped::from_number((*number).into()),
+            _ => Stopped::Killed,
+        };
+        (stopped, if stopped == Stopped::Clean { String::new() } else { self.output.final_lines() })
+    }
+}

@@ -1,0 +1,95 @@
+//! Runs a program's dump scripts, each once and in the sandbox of its image.
+
+use super::{Program, part::Part};
+use crate::{
+    program::{
+        DumpRules, FilesError, ProgramError, ProgramPlan, ScriptFailure, files,
+        port::ProgramPorts,
+        sandbox::{NOT_CONFINED, stop::Stopped},
+        versions::ProgramVersions,
+    },
+    text::parse_digest,
+};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A script gets one more second for each of this many bytes.
+const BYTES_PER_SECOND: u64 = 2 << 20;
+
+impl ProgramPlan {
+    /// Returns how long one script may take with the inherited files.
+    fn script_timeout(&self) -> Duration {
+        let bytes = self.inherits.as_ref().map_or(0, |inherits| files::bytes_in(&inherits.kept));
+        let for_files = Duration::from_secs(bytes / BYTES_PER_SECOND);
+        (self.saving.timeout + self.start_timeout + for_files) * (1 << self.saving.script_doublings)
+    }
+
+    /// Returns how long all scripts may take to save and to load.
+    #[must_use]
+    pub fn dump_timeout(&self) -> Duration {
+        match self.rules().scripts().count() {
+            0 => Duration::ZERO,
+            scripts => self.script_timeout() * 2 * scripts as u32,
+        }
+    }
+}
+
+impl Program {
+    /// Fills the program's folder, and lets these scripts replace its files with a dump.
+    pub(crate) async fn save_dump(&mut self, scripts: &DumpRules) -> Result<(), ProgramError> {
+        let part = self.prepare().await?;
+        self.run_script(&part, scripts, "save").await
+    }
+
+    /// Undoes that, if the program's folder was filled from a dump.
+    pub(super) async fn load_dump(&self, part: &Part) -> Result<(), ProgramError> {
+        let loaders = self.plan.inherits.as_ref().and_then(|inherits| inherits.loaders.as_ref());
+        let Some(scripts) = loaders else { return Ok(()) };
+        if scripts.scripts.is_empty() {
+            let reason = "its files are a dump, and it has no script; deploy it with --dump";
+            return Err(FilesError::Options(reason.to_owned()).into());
+        }
+        self.run_script(part, scripts, "load").await
+    }
+
+    /// A script's processes end with it, or when this future is dropped.
+    async fn run_script(
+        &self,
+        part: &Part,
+        DumpRules { scripts, .. }: &DumpRules,
+        verb: &'static str,
+    ) -> Result<(), ProgramError> {
+        let Some(hash) = scripts.get(&part.name).and_then(|hash| parse_digest(hash)) else {
+            return Ok(());
+        };
+        let script = ProgramVersions::beside(&self.plan.home).read_script(&hash)?;
+        let run = part.with_script(script, verb);
+        let prepare = move |plan: &ProgramPlan| Ok((run.prepare()?, plan.script_timeout()));
+        let (prepared, limit) = self.in_background(prepare).await?;
+        let ports = ProgramPorts::claim(&self.plan.rules(), false);
+        let ports = ports.map_err(|error| self.plan.start_error(&error))?;
+        let file_times = self.plan.watch_times(self.plan.start_time());
+        let mut running = prepared.start(ports, false).await?;
+        let is_late = timeout(limit, running.guard.wait()).await.is_err();
+        running.stop().await;
+        let (stopped, output) = running.outcome();
+        drop(running);
+        let home = part.plan.home.clone();
+        let finish = move |_plan: &ProgramPlan| {
+            files::clear_temporary(&home)?;
+            if let Some(mut file_times) = file_times {
+                file_times.begin_request(Duration::ZERO);
+            }
+            Ok(())
+        };
+        self.in_background(finish).await?;
+        let failure = match stopped {
+            _ if is_late => ScriptFailure::TimedOut(limit),
+            Stopped::Clean => return Ok(()),
+            Stopped::Earlier if !output.contains(NOT_CONFINED) => ScriptFailure::Failed,
+            _ => ScriptFailure::Lost,
+        };
+        let command = format!("{} dump script {verb}", part.name).trim_start().to_owned();
+        Err(ProgramError::Script { command, failure, output })
+    }
+}

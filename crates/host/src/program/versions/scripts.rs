@@ -1,0 +1,213 @@
+//! A version's dump scripts. Only their hashes are part of its command line.
+//!
+//! ```text
+//! DATA/versions/roots/HASH.script   the text of one that is not built in
+//! ```
+
+use super::ProgramVersions;
+use crate::program::FilesError;
+use quorate_proof::sha256;
+use quorate_system::files::write_private;
+use quorate_types::Digest;
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
+
+const TEXT_BYTES_MAX: usize = 32 << 10;
+
+/// Logs replay through these texts. So a correction gets a new name, such as `postgres-2`.
+const BUILT_IN: [(&str, &str); 2] = [
+    ("postgres", include_str!("../../../dumps/postgres.sh")),
+    ("mariadb", include_str!("../../../dumps/mariadb.sh")),
+];
+
+/// A script that replaces the files which differ between members with a dump, and loads that again.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct DumpScript {
+    /// The name of a built-in one, or else where it was read.
+    pub source: PathBuf,
+    text: String,
+}
+
+fn refusal(path: &Path, reason: impl ToString) -> FilesError {
+    FilesError::Script { path: path.to_owned(), reason: reason.to_string() }
+}
+
+impl DumpScript {
+    fn built_in() -> impl Iterator<Item = Self> {
+        BUILT_IN.into_iter().map(|(name, text)| Self { source: name.into(), text: text.to_owned() })
+    }
+
+    /// Returns the built-in script with this name, or else reads that file.
+    pub fn named(name: &Path) -> Result<Self, FilesError> {
+        let has_name = |script: &Self| name.as_os_str().eq_ignore_ascii_case(&script.source);
+        match Self::built_in().find(has_name) {
+            Some(script) => Ok(script),
+            None if name.exists() => Self::read(name),
+            None => {
+                Err(refusal(name, "there is no such file; `postgres` and `mariadb` are built in"))
+            }
+        }
+    }
+
+    /// Reads a file.
+    pub fn read(path: &Path) -> Result<Self, FilesError> {
+        let mut bytes = Vec::new();
+        File::open(path)
+            .and_then(|file| file.take(2 * TEXT_BYTES_MAX as u64 + 4).read_to_end(&mut bytes))
+            .map_err(|error| refusal(path, error))?;
+        Self::parse(&bytes, path)
+    }
+
+    /// Takes a text as an editor saves it. Its line endings do not change its hash.
+    pub fn parse(bytes: &[u8], source: &Path) -> Result<Self, FilesError> {
+        let lossy = String::from_utf8_lossy(bytes);
+        let lines = lossy.trim_start_matches('\u{feff}').lines();
+        let text = String::from_iter(lines.flat_map(|line| [line.trim_end_matches('\r'), "\n"]));
+        if text.len() > TEXT_BYTES_MAX || bytes.len() > 2 * TEXT_BYTES_MAX + 3 {
+            return Err(refusal(source, format!("it has more than {} KiB", TEXT_BYTES_MAX >> 10)));
+        }
+        if str::from_utf8(bytes).is_err() || text.contains('\0') {
+            return Err(refusal(source, "it must be text in UTF-8"));
+        }
+        let script = Self { source: source.to_owned(), text };
+        if script.interpreter().first().is_none_or(|path| !path.starts_with('/')) {
+            return Err(refusal(source, "its first line must name an interpreter, as #!/bin/sh"));
+        }
+        Ok(script)
+    }
+
+    /// Returns the words of its first line, as Linux splits them.
+    pub(crate) fn interpreter(&self) -> Vec<String> {
+        let first = self.text.lines().next().and_then(|line| line.strip_prefix("#!"));
+        let words = first.into_iter().flat_map(|line| line.trim().splitn(2, [' ', '\t']));
+        words.map(|word| word.trim().to_owned()).collect()
+    }
+
+    /// Returns its canonical text.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns the SHA-256 of that text.
+    #[must_use]
+    pub fn hash(&self) -> Digest {
+        sha256(self.text.as_bytes())
+    }
+
+    /// Whether every member has it without a file.
+    #[must_use]
+    pub fn is_built_in(&self) -> bool {
+        BUILT_IN.iter().any(|(_name, text)| *text == self.text)
+    }
+
+    /// Returns the built-in script with this hash.
+    #[must_use]
+    pub fn built_in_with(hash: &Digest) -> Option<Self> {
+        Self::built_in().find(|script| script.hash() == *hash)
+    }
+
+    /// Writes its text to a file that only its owner can read.
+    pub fn write(&self, to: &Path) -> io::Result<()> {
+        write_private(to, &self.text)
+    }
+}
+
+impl ProgramVersions {
+    fn script_path(&self, hash: &Digest) -> PathBuf {
+        self.roots().folder(hash).with_extension("script")
+    }
+
+    pub(super) fn has_script(&self, hash: &Digest) -> bool {
+        self.script_path(hash).exists() || DumpScript::built_in_with(hash).is_some()
+    }
+
+    /// Stores a script under its hash.
+    pub fn add_script(&self, script: &DumpScript) -> Result<(), FilesError> {
+        if script.is_built_in() {
+            return Ok(());
+        }
+        let write = |copy: &Path| script.write(copy).map_err(FilesError::at(copy));
+        self.store.create_once(&self.script_path(&script.hash()), write)
+    }
+
+    pub(crate) fn read_script(&self, hash: &Digest) -> Result<DumpScript, FilesError> {
+        if let Some(script) = DumpScript::built_in_with(hash) {
+            return Ok(script);
+        }
+        let path = self.script_path(hash);
+        if !path.exists() {
+            return Err(refusal(&path, "it is missing; pass it with --dump"));
+        }
+        let script = DumpScript::read(&path)?;
+        if script.hash() != *hash {
+            return Err(refusal(&path, format!("its hash is not {hash}; restore the original")));
+        }
+        Ok(script)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(bytes: &[u8]) -> Result<DumpScript, FilesError> {
+        DumpScript::parse(bytes, Path::new("dump.sh"))
+    }
+
+    #[test]
+    fn a_script_has_one_hash_however_it_was_saved() {
+        let clean = parse(b"#!/bin/sh -e\nrm a\n").unwrap();
+        assert_eq!(parse(b"\xef\xbb\xbf#!/bin/sh -e\r\nrm a"), Ok(clean.clone()));
+        assert_eq!(clean.interpreter(), ["/bin/sh", "-e"]);
+        for script in DumpScript::built_in() {
+            assert!(parse(script.text.as_bytes()).unwrap().is_built_in());
+        }
+        assert!(DumpScript::named(Path::new("MariaDB")).unwrap().is_built_in());
+    }
+
+    #[test]
+    fn any_text_is_refused_or_has_a_canonical_form_that_stays() {
+        let pieces: [&[u8]; 8] =
+            [b"#!/bin/sh", b"\r", b"\n", b"\xef\xbb\xbf", b" ", b"a", b"\xff", b"\0"];
+        for seed in 0..2_000_u16 {
+            let drawn = sha256(&seed.to_le_bytes()).0;
+            let rest = drawn[..6].iter().map(|byte| pieces[usize::from(byte % 8)]);
+            let bytes = Vec::from_iter([pieces[0]].into_iter().chain(rest)).concat();
+            if let Ok(script) = parse(&bytes) {
+                assert_eq!(parse(script.text.as_bytes()), Ok(script));
+            }
+        }
+    }
+
+    #[test]
+    fn what_cannot_run_is_refused_with_its_cause() {
+        let long = format!("#!/bin/sh\n{}", "a".repeat(TEXT_BYTES_MAX));
+        for (bytes, cause) in [
+            (&b"rm a\n"[..], "#!/bin/sh"),
+            (b"", "#!/bin/sh"),
+            (b"\xff\xfe#\0!\0", "UTF-8"),
+            (long.as_bytes(), "32 KiB"),
+        ] {
+            assert!(parse(bytes).unwrap_err().to_string().contains(cause), "{cause}");
+        }
+        let missing = DumpScript::named(Path::new("postgresql")).unwrap_err();
+        assert!(missing.to_string().contains("`postgres` and `mariadb`"), "{missing}");
+    }
+
+    #[test]
+    fn a_stored_script_must_keep_its_hash() {
+        let folder = tempfile::tempdir().unwrap();
+        let versions = ProgramVersions::beside(&folder.path().join("program"));
+        let script = parse(b"#!/bin/sh\nrm a\n").unwrap();
+        let read = || versions.read_script(&script.hash()).map_err(|error| error.to_string());
+        assert!(read().unwrap_err().contains("pass it with --dump"));
+        versions.add_script(&script).unwrap();
+        assert_eq!(read().unwrap().text, script.text);
+        std::fs::write(versions.script_path(&script.hash()), "#!/bin/sh\n").unwrap();
+        assert!(read().unwrap_err().contains("restore the original"));
+    }
+}

@@ -1,0 +1,179 @@
+//! Decides which kind of checkpoint a replica rehearses next, between two switches.
+
+use super::tail::Tail;
+use quorate_host::{CheckpointKind, CheckpointVote, rehearsal::Hold};
+use quorate_types::{Committee, Digest, Index, ReplicaId};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the votes for a dump may lack one, before their voters settle for a plain checkpoint.
+const SPLIT_TIME: Duration = Duration::from_secs(120);
+
+/// The time from one switch to the next.
+pub(super) struct Round {
+    /// What the instance has published about its start.
+    pub(super) start: Option<(Index, Digest)>,
+    pub(super) needs_votes: bool,
+    pub(super) tail: Tail,
+    pub(super) plain: Track,
+    /// `None` unless the version has dump scripts.
+    pub(super) dump: Option<Track>,
+    /// Since when a quorum has voted, without agreeing on a kind.
+    pub(super) split_at: Option<Instant>,
+    /// When the replica orders a call, if a dump still lacks one.
+    pub(super) probe_at: Option<Instant>,
+}
+
+/// The way to the next checkpoint of one kind.
+pub(super) struct Track {
+    /// The first entry after the last one.
+    pub(super) since: Index,
+    /// It is 0 without checkpoints.
+    pub(super) interval: u64,
+    pub(super) hold: Option<Hold>,
+    /// Whether the replica has resolved to vote, so that a lost vote needs no further rehearsal.
+    pub(super) is_cleared: bool,
+}
+
+/// What a replica knows besides its round.
+#[derive(Clone, Copy)]
+pub(super) struct Situation {
+    pub(super) me: ReplicaId,
+    pub(super) committee: Committee,
+    pub(super) is_erasure_due: bool,
+    /// Whether a dump that is held may be rehearsed again.
+    pub(super) may_retry_dump: bool,
+    pub(super) now: Instant,
+}
+
+impl Round {
+    pub(super) fn track(&mut self, kind: CheckpointKind) -> &mut Track {
+        match &mut self.dump {
+            Some(dump) if kind == CheckpointKind::Dump => dump,
+            _ => &mut self.plain,
+        }
+    }
+
+    /// Returns why this replica withholds a vote, if it does.
+    pub(super) fn hold_reason(&self) -> Option<String> {
+        let of_dump = || self.dump.as_ref()?.hold.as_ref().map(Hold::reason_against_dump);
+        self.plain.hold.as_ref().map(Hold::reason).or_else(of_dump)
+    }
+
+    /// Returns the checkpoint that the replica should rehearse and vote for now.
+    pub(super) fn next_vote(&mut self, situation: Situation) -> Option<CheckpointKind> {
+        let Situation { committee, now, .. } = situation;
+        if !self.needs_votes || self.plain.interval == 0 || self.tail.is_decided(committee) {
+            return None;
+        }
+        let is_split = self.tail.voters(self.tail.since, committee).all.is_quorum();
+        self.split_at = is_split.then(|| self.split_at.unwrap_or(now));
+        if self.wants_dump(situation) {
+            return Some(CheckpointKind::Dump);
+        }
+        self.wants_plain(situation).then_some(CheckpointKind::Plain)
+    }
+
+    fn has_cast(&self, replica: ReplicaId, kind: CheckpointKind) -> bool {
+        self.tail.has_cast(CheckpointVote { replica, since: self.tail.since, kind })
+    }
+
+    fn wants_dump(&self, situation: Situation) -> bool {
+        let Some(dump) = &self.dump else { return false };
+        if self.plain.hold.is_some()
+            || dump.hold.is_some() && !situation.may_retry_dump
+            || self.has_cast(situation.me, CheckpointKind::Dump)
+        {
+            return false;
+        }
+        situation.is_erasure_due
+            || self.tail.has_passed(dump.interval, dump.since)
+            || self.tail.voters(self.tail.since, situation.committee).for_dump.has_one_correct()
+    }
+
+    fn wants_plain(&self, situation: Situation) -> bool {
+        if self.has_cast(situation.me, CheckpointKind::Plain) {
+            return false;
+        }
+        if self.has_cast(situation.me, CheckpointKind::Dump) {
+            return self.split_at.is_some_and(|began| situation.now >= began + SPLIT_TIME);
+        }
+        // With scripts, no plain checkpoint erases. But its hold must be able to end.
+        let helps_erasure = self.dump.is_none() || self.plain.hold.is_some();
+        situation.is_erasure_due && helps_erasure
+            || self.tail.has_passed(self.plain.interval, self.tail.since)
+            || self.tail.wanted_by_others(situation.committee) == Some(self.tail.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::tail::tests::{SINCE, committee, tail},
+        CheckpointKind::*,
+        *,
+    };
+    use quorate_host::rehearsal::{Fault, FaultKind, Verdict};
+
+    /// The last dump was at entry 1.
+    fn round(entries: &str, dump_interval: u64) -> Round {
+        let track = |since, interval| Track { since, interval, hold: None, is_cleared: false };
+        Round {
+            start: None,
+            needs_votes: true,
+            tail: tail(entries),
+            plain: track(SINCE, 10),
+            dump: Some(track(Index(1), dump_interval)),
+            split_at: None,
+            probe_at: None,
+        }
+    }
+
+    fn situation() -> Situation {
+        Situation {
+            me: ReplicaId(0),
+            committee: committee(),
+            is_erasure_due: false,
+            may_retry_dump: false,
+            now: Instant::now(),
+        }
+    }
+
+    #[test]
+    fn a_dump_follows_its_interval_an_erasure_or_a_correct_member() {
+        for (entries, dump_interval, expected) in [
+            ("c", 20, None),
+            ("c c c c c", 40, Some(Plain)),
+            ("c c c c c", 20, Some(Dump)),
+            ("c c c c c d0@15", 20, None),
+            ("c d3@15", 40, None),
+            ("c d3@15 2@15", 40, Some(Plain)),
+            ("c 0@15 d3@15 d2@15", 40, Some(Dump)),
+        ] {
+            assert_eq!(round(entries, dump_interval).next_vote(situation()), expected, "{entries}");
+        }
+        let erasing = Situation { is_erasure_due: true, ..situation() };
+        assert_eq!(round("e", 40).next_vote(erasing), Some(Dump));
+    }
+
+    #[test]
+    fn a_held_dump_leaves_plain_checkpoints_but_causes_none() {
+        let failed = Verdict::Failed(Fault::of_program(FaultKind::NotStarting, String::new()));
+        for (entries, expected) in [("c", None), ("c c c c c", Some(Plain))] {
+            let mut round = round(entries, 10);
+            round.track(Dump).hold = Hold::after(None, failed.clone(), Index(1));
+            let erasing = Situation { is_erasure_due: true, ..situation() };
+            assert_eq!(round.next_vote(erasing), expected);
+            assert_eq!(round.next_vote(Situation { may_retry_dump: true, ..erasing }), Some(Dump));
+        }
+    }
+
+    #[test]
+    fn votes_that_stay_split_end_in_a_plain_checkpoint() {
+        let mut round = round("c d0@15 d1@15 3@15", 10);
+        let first = situation();
+        assert_eq!(round.next_vote(first), None);
+        let later = Situation { now: first.now + SPLIT_TIME, ..first };
+        assert_eq!(round.next_vote(later), Some(Plain));
+    }
+}
