@@ -28,14 +28,14 @@ const WITH_TOPICS: [&str; 4] = ["dev", "init", "join", "recover"];
 const TOPICS: [(Option<&str>, &str); 9] = [
     (
         None,
-        "image run files env_file dir port from config member secret signed policy cacert \
+        "image with run files env_file dir port from config member secret signed policy cacert \
          admission_time",
     ),
     (
         Some("Your program"),
-        "volume service_port user root checkpoint_entries dump dump_entries ready_output \
-         start_wait_ms start_time call_timeout read_route other_first_version replay trust_state \
-         service",
+        "volume with_run service_port user root checkpoint_entries dump dump_entries \
+         ready_output start_wait_ms start_time call_timeout read_route other_first_version \
+         replay trust_state service",
     ),
     (
         Some("Determinism"),

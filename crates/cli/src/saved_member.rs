@@ -4,9 +4,9 @@
 use crate::{Console, Failure, files::canonical_folder, setup};
 use quorate_config::{
     Config,
-    init::{ImageSpec, ProgramSpec},
+    init::{FurtherSpec, ImageSpec, ProgramSpec},
 };
-use quorate_host::program::{DumpScript, Image, ProgramPlan, parse_digest};
+use quorate_host::program::{DumpScript, FurtherImage, Image, ProgramPlan, parse_digest};
 use std::{
     collections::BTreeMap,
     fs,
@@ -26,8 +26,9 @@ pub(crate) fn first_version(
     let parts =
         [(root_option, &plan.root), ("--files", &plan.files), ("--env-file", &plan.env_file)];
     let parts = parts.iter().filter_map(|(name, path)| Some((*name, path.as_ref()?)));
-    let parts =
-        Vec::from_iter(parts.chain(plan.further.scripts.iter().map(|path| ("--dump", path))));
+    let images = plan.further.images.values().map(|path| ("--with", path));
+    let scripts = plan.further.scripts.iter().map(|path| ("--dump", path));
+    let parts = Vec::from_iter(parts.chain(images).chain(scripts));
     if let Some((_, path)) = parts.iter().find(|(_, path)| !is_in_folder(saved, path)) {
         let warning = format!(
             "{} is missing, or lies outside the folder of --config; put it there, or pass the \
@@ -57,6 +58,7 @@ pub(crate) fn first_version(
         root,
         image,
         env_file: setup::read_env_file(plan.env_file.as_deref())?,
+        further: read_further(plan)?,
         scripts: read_scripts(plan)?,
         dump_entries: rules.dump.and_then(|dump| dump.entries),
         copies_files: true,
@@ -72,6 +74,19 @@ pub(crate) fn first_version(
         own_ports: Default::default(),
         replace: Vec::new(),
     }))
+}
+
+fn read_further(plan: &ProgramPlan) -> Result<Vec<FurtherSpec>, Failure> {
+    let mut specs = Vec::new();
+    for rules in plan.rules().with {
+        if let Some(path) = plan.further.images.get(&rules.name) {
+            let image = Image::read(path).map_err(setup::refusal)?;
+            // A recovery compares this with the chain's.
+            let id = image.archive.id.hash().to_string();
+            specs.push(FurtherSpec { image, rules: FurtherImage { id, ..rules } });
+        }
+    }
+    Ok(specs)
 }
 
 fn read_scripts(plan: &ProgramPlan) -> Result<BTreeMap<String, DumpScript>, Failure> {

@@ -2,6 +2,7 @@
 
 mod agreement;
 mod dumps;
+mod further;
 mod image;
 mod late_member;
 mod outbox;
@@ -20,7 +21,7 @@ use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
     is_public_development,
 };
-use quorate_host::program::{EnvFile, Preamble, Readiness, RootArchive};
+use quorate_host::program::{EnvFile, FurtherImage, Preamble, Readiness, RootArchive};
 use quorate_protocol::EngineKind;
 use std::{
     path::{Path, PathBuf},
@@ -221,7 +222,10 @@ impl ProgramArguments {
         let (line, root) = self.line_and_root()?;
         let has_other_root = root.map(|root| root.id) != first.root_id();
         let env_file = self.variables()?.map(|file| file.hash());
+        let further = table.further_images();
+        let with = FurtherImage::inherit(&self.image.further()?.rules, &further);
         let own = [
+            ("--with", with != Ok(further)),
             ("--image", self.image.is_given() && has_other_root),
             ("--root", self.root.is_some() && has_other_root),
             ("--env-file", self.env_file.is_some() && env_file != first.env_file_hash()),
@@ -290,6 +294,7 @@ impl ProgramArguments {
             root,
             image: self.image.spec(self.run.as_deref())?,
             env_file: self.variables()?,
+            further: self.image.further()?.specs().map_err(refusal)?,
             scripts: self.dumps.scripts()?,
             dump_entries: self.dumps.entries(),
             checkpoint_entries,

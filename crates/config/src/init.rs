@@ -35,8 +35,8 @@ use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
 use quorate_host::program::{
-    DumpRules, DumpScript, EnvFile, FilesError, Image, ImageRules, Mechanism, Preamble, Readiness,
-    RootArchive, copy_portably,
+    DumpRules, DumpScript, EnvFile, FilesError, FurtherImage, Image, ImageRules, Mechanism,
+    Preamble, Readiness, RootArchive, copy_portably,
 };
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
@@ -92,6 +92,8 @@ pub struct ProgramSpec {
     pub image: Option<ImageSpec>,
     /// The program's own environment variables.
     pub env_file: Option<EnvFile>,
+    /// The images that start before it.
+    pub further: Vec<FurtherSpec>,
     /// The dump scripts, by the names of their images.
     pub scripts: BTreeMap<String, DumpScript>,
     /// The entries between dumps, unless that is the default.
@@ -133,6 +135,22 @@ pub struct ImageSpec {
     pub run: Option<String>,
 }
 
+/// An image that runs beside the program's.
+#[derive(Clone, Debug)]
+pub struct FurtherSpec {
+    /// The image.
+    pub image: Image,
+    /// Its name, its volumes and its command.
+    pub rules: FurtherImage,
+}
+
+impl FurtherSpec {
+    /// Returns the name of its copy in a replica's folder.
+    pub(crate) fn file_name(&self) -> String {
+        format!("with-{}.tar", self.rules.name)
+    }
+}
+
 impl ProgramSpec {
     /// Returns the rules of the program's first version.
     #[must_use]
@@ -148,7 +166,8 @@ impl ProgramSpec {
             self.scripts.iter().map(|(name, script)| (name.clone(), script.hash().to_string()));
         let asked = DumpRules { scripts: hashes.collect(), entries: self.dump_entries };
         let dump = DumpRules::inherit(Some(asked), None);
-        Preamble { edition, root, image, env_file, dump, ..Preamble::NEWEST }
+        let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
+        Preamble { edition, root, image, env_file, with, dump, ..Preamble::NEWEST }
             .with(mechanisms, self.replace.clone())
             .with_own_ports(self.own_ports.clone())
     }
@@ -415,6 +434,11 @@ pub(crate) fn copy_inputs(
     {
         root.copy_to(&staged.join(ROOT_FILE))?;
     }
+    for spec in &program.further {
+        if program.copies_files && is_missing(&spec.file_name()) {
+            spec.image.archive.copy_to(&staged.join(spec.file_name()))?;
+        }
+    }
     // Variables are always copied, because they may have come through a pipe.
     if let Some(file) = &program.env_file
         && is_missing(ENV_FILE)
@@ -570,7 +594,13 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
     let place = |copy: &str, original: &PathBuf| {
         if program.copies_files { copy.into() } else { original.clone() }
     };
+    let archive_of = |spec: &FurtherSpec| {
+        (spec.rules.name.clone(), place(&spec.file_name(), &spec.image.archive.path))
+    };
+    let run_of = |spec: &FurtherSpec| Some((spec.rules.name.clone(), spec.rules.run.clone()?));
     InstanceTable {
+        with: program.further.iter().map(archive_of).collect(),
+        with_run: program.further.iter().filter_map(run_of).collect(),
         run: Some(program.run.clone()),
         agree: program.rules().names(),
         replace: program.replace.clone(),

@@ -30,9 +30,10 @@ pub use public::PublicMember;
 use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        ClusterPlan, ENV_FILE, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR,
-        ProgramSpec, ROOT_FILE, add_layer2, begin_staging, check_absent, commit_staging,
-        config_file, config_text, copy_inputs, copy_program, groups::Division, write_new,
+        ClusterPlan, ENV_FILE, FurtherSpec, InitError, NewCluster, POLICY_FILE, PORT_STEP,
+        PROGRAM_DIR, ProgramSpec, ROOT_FILE, add_layer2, begin_staging, check_absent,
+        commit_staging, config_file, config_text, copy_inputs, copy_program, groups::Division,
+        write_new,
     },
     member::{MEMBER_FILE, MemberFile},
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
@@ -349,7 +350,9 @@ fn advice(plan: &ClusterPlan) -> String {
         "data",
     ];
     let inputs = plan.program.iter().flat_map(ProgramSpec::own_scripts).map(|(name, _script)| name);
-    let names = names.into_iter().map(str::to_owned).chain(inputs);
+    let images =
+        plan.program.iter().flat_map(|program| &program.further).map(FurtherSpec::file_name);
+    let names = names.into_iter().map(str::to_owned).chain(inputs).chain(images);
     let created: Vec<_> = names.filter(|name| plan.dir.join(name).exists()).collect();
     format!(
         "if the earlier command had a mistake and {unused}, on any machine, stop it, move these \

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_proof::{GroupId, Policy, ReadKind};
 use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
-use std::{path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 /// The replica behind a gateway. A clone is a handle to the same replica.
 pub trait Backend: Clone + Send + Sync + 'static {
@@ -202,6 +202,9 @@ pub struct NewVersion {
     /// The file with the variables whose hash `run` names. The replica must be able to read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env_file: Option<PathBuf>,
+    /// The archives of the further images that `run` names. The replica must be able to read them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, PathBuf>,
     /// The texts of the dump scripts whose hashes `run` names, unless they are built in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scripts: Vec<String>,

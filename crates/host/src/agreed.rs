@@ -11,6 +11,7 @@ pub use quorate_replica::checkpoints::ProgramSecret;
 pub use secret::{read_program_secret, save_program_secret};
 
 use crate::LaterEpochs;
+use quorate_proof::sha256;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     fs::{self, OpenOptions},
@@ -85,6 +86,8 @@ pub struct AgreedValues {
     pub start_seed: String,
     /// The clock before the first request, in Unix milliseconds.
     pub start_ms: u64,
+    /// The name of a further image, which has its own secret.
+    pub image: Option<String>,
 }
 
 /// The command line and the environment that make a program load the modules.
@@ -194,6 +197,7 @@ impl AgreedValues {
             epochs: LaterEpochs::default(),
             start_seed: "genesis".to_owned(),
             start_ms: genesis_ms,
+            image: None,
         }
     }
 
@@ -228,7 +232,12 @@ impl AgreedValues {
     }
 
     pub(super) fn secret(&self) -> Result<ProgramSecret, AgreedError> {
-        read_program_secret(&self.keys_dir)
+        let mut values = read_program_secret(&self.keys_dir)?;
+        if let Some(name) = &self.image {
+            values.secret =
+                sha256(&[b"quorate-image/1", &values.secret[..], name.as_bytes()].concat()).0;
+        }
+        Ok(values)
     }
 
     /// Writes the modules into a folder that only the program may read. Returns how to start the
@@ -334,6 +343,7 @@ mod tests {
                 epochs: LaterEpochs::default(),
                 start_seed: "chain".to_owned(),
                 start_ms: 1_700_000_000_000,
+                image: None,
             },
         )
     }

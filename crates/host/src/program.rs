@@ -56,10 +56,13 @@ pub use plan::exceptions::{Allowance, Author, SandboxExceptions};
 pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};
 pub use port::Port;
 pub use rules::preamble::{Preamble, PreambleError};
-pub use rules::{dumps::DumpRules, mechanism::Mechanism, volumes::ImageRules};
+pub use rules::{
+    dumps::DumpRules, further::FurtherImage, mechanism::Mechanism, volumes::ImageRules,
+};
 pub use running::{Program, output::ProgramOutput};
 pub use sandbox::guard::{GUARD_COMMAND, guarded_command, run_program};
 pub use sandbox::{KernelFeatures, POSTGRES_SOCKETS, port_range};
 pub use system::SystemChanges;
+pub use versions::image::further::{FURTHER_FOLDER, check_ports};
 pub use versions::root::{Image, ImageConfig, RootArchive, RootId};
 pub use versions::{env_file::EnvFile, linked::copy_portably, scripts::DumpScript};

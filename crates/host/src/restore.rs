@@ -885,6 +885,12 @@ impl<D: Disk> Restorer<D> {
                 finish_entry(entry, &mut self.instance, process, factor, answers).await
             }
         };
+        if let Some(program) = &mut self.program
+            && let Some(error) = program.process.find_ended_image().await
+        {
+            self.metrics.failures.inc();
+            return Err(StateLoss::Crashed { index: call.index, error });
+        }
         match result {
             Ok(answer) => {
                 self.tracker.mark_executed();

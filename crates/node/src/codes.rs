@@ -625,7 +625,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          the dump are kept, so nothing is lost, but this instance does not serve. It tries again, \
          after a timeout with twice the time, and fetches the dump if other members have it. If it \
          fails at all of them, deploy the running version with another script, or with \
-         `--dump none`. data/program/output.log has the script's output.";
+         `--dump none`. data/program/output*.log has the script's output.";
     "erase-needs-checkpoint":
         "Half of `log.erase_after_days` has passed for a request, and only a later checkpoint lets \
          the replica erase it. From edition 4 on, replicas then vote for one, which needs more \

@@ -329,6 +329,8 @@ impl Deploy {
         if self.env_file.is_some() {
             asked.env_file = Some(name(variables.map(EnvFile::hash)));
         }
+        let further = self.image.further()?;
+        asked.with.clone_from(&further.rules);
         asked.dump = self.dumps.asked()?;
         if let Some(edition) = asked.edition_min() {
             asked = Preamble { folder: true, edition: asked.edition.max(edition), ..asked };
@@ -340,7 +342,11 @@ impl Deploy {
         let handed =
             variables.map(|variables| HandedVariables::write(variables, keys)).transpose()?;
         let scripts = self.dumps.scripts()?.into_values().filter(|script| !script.is_built_in());
+        let images = further.images.iter();
         let request = NewVersion {
+            images: images
+                .map(|(name, image)| (name.clone(), image.archive.path.clone()))
+                .collect(),
             scripts: scripts.map(|script| script.text().to_owned()).collect(),
             run: asked.join(&line),
             again: self.again.as_deref().map(parse_again).transpose()?,

@@ -229,6 +229,9 @@ impl Recover {
         let line = member.config_file().ok().and_then(|file| file.instance.run);
         let mut rules = plan.rules();
         Preamble { root: rules.root, env_file: rules.env_file, .. } = given.rules();
+        for (image, given) in rules.with.iter_mut().zip(&given.further) {
+            image.run.clone_from(&given.rules.run);
+        }
         let command = rules.join(line.as_ref().unwrap_or(&given.run));
         let own = first_version::hash(&command, member.first_files().as_deref())?.version;
         first_version::with_backup(

@@ -1,5 +1,6 @@
 //! The options that name a container image, and what a version adds to it.
 
+use super::further::{self, AskedImages};
 use crate::{Console, Failure};
 use quorate_config::init::ImageSpec;
 use quorate_host::program::{FilesError, Image, ImageRules};
@@ -11,9 +12,16 @@ pub(crate) struct ImageArguments {
     /// volumes, which hold the state. FILE@sha256:HEX also checks its ID. --run replaces its CMD
     #[arg(long, value_name = "FILE", conflicts_with = "root")]
     image: Option<PathBuf>,
+    /// A further image, such as a database, which the program reaches at the host NAME. It may be
+    /// repeated, in the order of their start. `deploy` keeps them, and NAME=none removes one
+    #[arg(long, value_name = "NAME=FILE", requires = "image")]
+    with: Vec<String>,
+    /// Replaces the CMD of such an image. NAME= alone returns to that
+    #[arg(long, value_name = "NAME=COMMAND", requires = "image")]
+    with_run: Vec<String>,
     /// A folder in the image that holds data, besides those that it declares. It may be repeated.
     /// `none` allows an image without any. `deploy` keeps the running version's too
-    #[arg(long, value_name = "PATH", requires = "image")]
+    #[arg(long, value_name = "[NAME=]PATH", requires = "image")]
     volume: Vec<String>,
     /// The port on which the image serves HTTP [default: the one that it exposes; `deploy` keeps a
     /// named one]
@@ -27,6 +35,8 @@ pub(crate) struct ImageArguments {
     /// Reading an image takes seconds, so it is done once.
     #[arg(skip)]
     read: OnceLock<Result<Image, FilesError>>,
+    #[arg(skip)]
+    further: OnceLock<Result<AskedImages, FilesError>>,
 }
 
 pub(crate) fn refusal(error: FilesError) -> Failure {
@@ -42,12 +52,23 @@ impl ImageArguments {
         self.image.is_some()
     }
 
+    /// Returns the further images that a deployment asks for.
+    pub(crate) fn further(&self) -> Result<&AskedImages, Failure> {
+        let read = || AskedImages::read(&self.with, &self.with_run, &self.volume);
+        self.further.get_or_init(read).as_ref().map_err(|error| refusal(error.clone()))
+    }
+
+    /// Returns the values of `--volume` that are for the program's own image.
+    fn own_volumes(&self) -> Vec<String> {
+        self.volume.iter().filter(|volume| !further::is_named(volume)).cloned().collect()
+    }
+
     /// Returns the image, with the rules that a deployment asks for.
     pub(crate) fn asked(&self) -> Result<Option<(&Image, ImageRules)>, Failure> {
         let Some(path) = &self.image else { return Ok(None) };
         let image = self.read.get_or_init(|| Image::read(path)).as_ref();
         let image = image.map_err(|error| refusal(error.clone()))?;
-        let rules = ImageRules::asked(image, self.service_port, &self.volume);
+        let rules = ImageRules::asked(image, self.service_port, &self.own_volumes());
         Ok(Some((image, ImageRules { user: self.user.clone(), ..rules.map_err(options_refusal)? })))
     }
 
@@ -55,7 +76,7 @@ impl ImageArguments {
     pub(crate) fn warn_of_doubts(&self, console: &Console) {
         let Ok(Some((image, _rules))) = self.asked() else { return };
         image
-            .doubts(&self.volume)
+            .doubts(&self.own_volumes())
             .iter()
             .for_each(|doubt| console.warning("program-options", doubt));
     }
@@ -70,14 +91,16 @@ impl ImageArguments {
     /// Refuses an image without a volume, unless the options say that it needs none.
     pub(super) fn check_has_volume(&self) -> Result<(), Failure> {
         let Some((_, asked)) = self.asked()? else { return Ok(()) };
-        asked.inheriting(None).map(drop).map_err(options_refusal)
+        // An application may keep everything in its database.
+        let last = self.further()?.images.values().next().map(|_image| ImageRules::default());
+        asked.inheriting(last.as_ref()).map(drop).map_err(options_refusal)
     }
 
     /// Returns the options besides `--image`, and whether each differs from a first version's.
     pub(super) fn compare(&self, first: &ImageRules) -> Result<[(&'static str, bool); 3], Failure> {
         let asked = self.spec(None)?.map(|spec| spec.rules).unwrap_or_default();
         Ok([
-            ("--volume", !self.volume.is_empty() && asked.volumes != first.volumes),
+            ("--volume", !self.own_volumes().is_empty() && asked.volumes != first.volumes),
             ("--user", self.user.is_some() && asked.user != first.user),
             ("--service-port", self.service_port.is_some() && self.service_port != first.port),
         ])

@@ -2,8 +2,10 @@
 
 use super::refusal;
 use crate::{Console, Failure};
-use quorate_config::init::{ImageSpec, ProgramSpec};
-use quorate_host::program::{EnvFile, Preamble, RootArchive};
+use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
+use quorate_host::program::{
+    EnvFile, FilesError, Image, ImageRules, Preamble, RootArchive, check_ports,
+};
 use std::path::Path;
 
 /// Whether a value is anything but `none`.
@@ -33,10 +35,23 @@ pub(crate) fn warn_of_variables(file: Option<&EnvFile>, has_image: bool, console
 /// Refuses a root or an image in which a new program could not start.
 pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
     match (&spec.image, &spec.root) {
-        (Some(ImageSpec { image, rules, .. }), _) => image.check(rules).map_err(refusal),
+        (Some(ImageSpec { image, rules, .. }), _) => {
+            check_images(image, rules, &spec.further).map_err(refusal)
+        }
         (None, Some(root)) => root.check_processor().map_err(refusal),
         (None, None) => Ok(()),
     }
+}
+
+fn check_images(
+    own: &Image,
+    rules: &ImageRules,
+    further: &[FurtherSpec],
+) -> Result<(), FilesError> {
+    own.check(rules)?;
+    further.iter().try_for_each(|spec| spec.rules.check_start(&spec.image))?;
+    let exposed = further.iter().map(|spec| (&*spec.rules.name, spec.image.config.exposed_ports()));
+    check_ports(own.port(rules)?, exposed)
 }
 
 /// Refuses an archive among the program's files, because each start would copy it.

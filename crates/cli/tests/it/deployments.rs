@@ -3,6 +3,7 @@
 mod accepting;
 mod checkpoints;
 mod dumps;
+mod further;
 mod images;
 mod late_programs;
 mod migrations;

@@ -8,12 +8,13 @@ use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
     program::{
-        Allowance, FurtherInputs, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions,
-        Saving, SecretFolders,
+        Allowance, FurtherImage, FurtherInputs, KernelFeatures, Preamble, ProgramPlan, Readiness,
+        SandboxExceptions, Saving, SecretFolders,
     },
 };
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeMap,
     fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -64,6 +65,13 @@ pub struct InstanceTable {
     pub root: Option<PathBuf>,
     /// The file with the first version's variables. `agree` has their hash, as `env-file-HASH`.
     pub env_file: Option<PathBuf>,
+    /// The archives of the first version's further images, by their names. `agree` has their order,
+    /// as `with-NAME=ID`, and their volumes, as `with-NAME=PATH`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub with: BTreeMap<String, PathBuf>,
+    /// The words that replace the `CMD` of such an image, by its name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub with_run: BTreeMap<String, Vec<String>>,
     /// The files with the first version's own dump scripts. `agree` has each script's hash, as
     /// `dump-HASH` or `dump-NAME=HASH`, beside `dump-entries-N`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -152,6 +160,8 @@ impl Default for InstanceTable {
             files: None,
             root: None,
             env_file: None,
+            with: BTreeMap::new(),
+            with_run: BTreeMap::new(),
             dump_scripts: Vec::new(),
             start_timeout_ms: 30_000,
             save_timeout_ms: None,
@@ -190,7 +200,18 @@ impl InstanceTable {
     }
 
     fn further_inputs(&self, folder: &Path) -> FurtherInputs {
-        FurtherInputs { scripts: self.dump_scripts.iter().map(|path| folder.join(path)).collect() }
+        let images = self.with.iter().map(|(name, path)| (name.clone(), folder.join(path)));
+        let scripts = self.dump_scripts.iter().map(|path| folder.join(path));
+        FurtherInputs { images: images.collect(), scripts: scripts.collect() }
+    }
+
+    /// Returns the first version's further images.
+    pub fn further_images(&self) -> Vec<FurtherImage> {
+        let mut images = Preamble::of_names(&self.agree).unwrap_or_default().with;
+        for image in &mut images {
+            image.run = self.with_run.get(&image.name).cloned();
+        }
+        images
     }
 
     /// Returns the default table with these answer rules.
@@ -333,8 +354,8 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     }
     let rules = first_rules(table)?;
     check_routes(file)?;
-    if rules.dump.is_some() && !file.layer2.is_empty() {
-        return Err(invalid("copy.agree", "dump", "layer 2 has no dumps; omit --dump"));
+    if (rules.dump.is_some() || !rules.with.is_empty()) && !file.layer2.is_empty() {
+        return Err(invalid("copy.agree", "..", "layer 2 takes neither --dump nor --with"));
     }
     let mechanisms = rules.mechanisms.clone().unwrap_or_default();
     let command = rules.with(mechanisms, table.replace.clone()).join(&command);
@@ -404,11 +425,17 @@ fn check_routes(file: &ConfigFile) -> Result<(), ConfigError> {
 }
 
 /// Returns the rules of the first version, apart from its body rules, which it only checks.
-fn first_rules(table: &InstanceTable) -> Result<quorate_host::program::Preamble, ConfigError> {
-    let rules = quorate_host::program::Preamble::of_names(&table.agree);
+fn first_rules(table: &InstanceTable) -> Result<Preamble, ConfigError> {
+    let rules = Preamble::of_names(&table.agree);
     let rules = rules.map_err(|_| {
         invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
     })?;
+    let rules = Preamble { with: table.further_images(), ..rules };
+    let mut names = table.with.keys().chain(table.with_run.keys());
+    if let Some(name) = names.find(|name| !rules.further_names().contains(name)) {
+        let reason = "the first version has no such image; use `quorate deploy --with`";
+        return Err(invalid("copy.with", name, reason));
+    }
     rules.check().map_err(|it| invalid("copy.agree", it, "these rules do not fit together"))?;
     if let (Some(root), None) = (&table.root, &rules.root) {
         return Err(invalid(

@@ -28,7 +28,7 @@ use quorate_host::program::{DumpScript, Preamble, RootId};
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
 use quorate_types::Digest;
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 use toml::{Table, Value};
 
 /// Decides whether a member may begin with this command line and [`LateMember::first_files`].
@@ -383,6 +383,15 @@ fn check_inputs(first: &Preamble, given: &Preamble) -> Result<(), ConfigError> {
     let root = first.root_id().or(given.root_id()).map_or("--root", RootId::option);
     let inputs =
         [(root, &first.root, &given.root), ("--env-file", &first.env_file, &given.env_file)];
+    let given_ids = BTreeMap::from_iter(given.further_ids());
+    if let Some((name, id)) = first.further_ids().find(|(name, id)| given_ids.get(name) != Some(id))
+    {
+        let id = id.hash();
+        return Err(mismatch(format!("pass the first version's --with {name}=, whose ID is {id}")));
+    }
+    if given.with.len() > first.with.len() {
+        return Err(mismatch("the first version has fewer --with; deploy the later version"));
+    }
     let is_missing = |hash: &Digest| {
         DumpScript::built_in_with(hash).is_none() && given.scripts().all(|other| other != *hash)
     };

@@ -8,6 +8,7 @@
 //! HOME/stamps, shipped-hashes   what is known about the files with which it started
 //! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
 //! HOME/private/changes/   for an image instead: what it has written outside its volumes
+//! HOME/with/NAME/   the same for a further image
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
 //! HOME/opened       the machine's files that it uses; written by the tracer
@@ -195,6 +196,10 @@ pub(super) fn agreed(home: &Path) -> PathBuf {
     home.join("agreed")
 }
 
+pub(super) fn further(home: &Path) -> PathBuf {
+    home.join("with")
+}
+
 pub(super) fn log(home: &Path) -> PathBuf {
     home.join("output.log")
 }
@@ -233,6 +238,7 @@ pub(super) fn recreate(
         let removed = remove_written(&folder);
         removed.and_then(|()| fs::create_dir_all(&folder)).map_err(FilesError::at(&folder))?;
     }
+    remove_written(&further(home)).map_err(FilesError::at(home))?;
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
 }
 
@@ -291,8 +297,22 @@ pub(crate) fn remove_all(folder: &Path) -> io::Result<()> {
 
 /// Waits until the previous run has exited. The guard of a killed replica needs a moment.
 pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
-    let path = lock(home);
     restore_permissions(home, 0o700);
+    // A program without an image can write its whole folder, so no link is followed here.
+    let is_folder = |path: &PathBuf| path.symlink_metadata().is_ok_and(|found| found.is_dir());
+    let entries = Some(further(home)).filter(is_folder).and_then(|path| fs::read_dir(path).ok());
+    for private in
+        entries.into_iter().flatten().flatten().map(|entry| entry.path()).filter(is_folder)
+    {
+        if lock(&private).symlink_metadata().is_ok_and(|found| found.is_file()) {
+            wait_for_guard(&private)?;
+        }
+    }
+    wait_for_guard(home)
+}
+
+fn wait_for_guard(home: &Path) -> Result<(), FilesError> {
+    let path = lock(home);
     restore_permissions(&path, 0o600);
     restore_permissions(&log(home), 0o600);
     let file = File::create(&path).map_err(FilesError::at(&path))?;

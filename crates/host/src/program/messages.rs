@@ -4,7 +4,10 @@ use super::rules::{edition::Behaviour, user::ImageUser};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, UnixMillis};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 /// Every message has this length, and is written at once. So no read splits one.
 pub(crate) const MESSAGE_BYTES: usize = 48;
@@ -19,6 +22,10 @@ pub(crate) struct TracedProgram {
     /// The real ports for its other listeners, and the seen ports that get one from the start.
     pub(crate) spare_ports: Vec<u16>,
     pub(crate) own_ports: BTreeSet<u16>,
+    /// The real ports behind those that further images expose.
+    pub(crate) exposed_ports: BTreeMap<u16, u16>,
+    /// Whether the guard closes its pipe before any client can notice the program's end.
+    pub(crate) announces_end: bool,
     pub(crate) gate_port: Option<u16>,
     /// Whether it is the instance of a rehearsal.
     pub(crate) is_sealed: bool,

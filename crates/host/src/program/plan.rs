@@ -13,6 +13,7 @@ use exceptions::{Author, SandboxExceptions};
 use quorate_types::Index;
 use readiness::Readiness;
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -108,6 +109,8 @@ impl ProgramPlan {
 /// Where the first version's databases come from.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct FurtherInputs {
+    /// The archives of the further images, by their names.
+    pub images: BTreeMap<String, PathBuf>,
     /// The files with the dump scripts that are not built in.
     pub scripts: Vec<PathBuf>,
 }

@@ -6,12 +6,14 @@
 
 use super::{Mechanism, Preamble};
 use std::{
+    collections::BTreeMap,
     io::{self, ErrorKind},
     net::TcpListener,
     os::{
         linux::net::SocketAddrExt as _,
         unix::net::{SocketAddr, UnixDatagram},
     },
+    sync::Arc,
 };
 
 /// How many ports are tried.
@@ -52,13 +54,30 @@ impl Port {
     }
 }
 
-/// The ports of one start of a program.
+/// The real ports behind those that a program's further images expose.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExposedPorts(BTreeMap<u16, Arc<Port>>);
+
+impl ExposedPorts {
+    pub(super) fn claim(seen: impl Iterator<Item = u16>) -> io::Result<Self> {
+        seen.map(|port| Ok((port, Arc::new(Port::claim()?)))).collect::<io::Result<_>>().map(Self)
+    }
+
+    pub(super) fn table(&self) -> BTreeMap<u16, u16> {
+        self.0.iter().map(|(seen, real)| (*seen, real.number())).collect()
+    }
+}
+
+/// The ports of one start of a program, or of one of its further images.
 #[derive(Debug)]
 pub(super) struct ProgramPorts {
     /// The port on which it gets requests.
-    pub(super) main: Port,
+    pub(super) main: Arc<Port>,
     /// The ports that the tracer gives to its other listeners.
     spares: Vec<Port>,
+    /// Those that it may connect to, and the real ones among them on which it may listen.
+    pub(super) exposed: ExposedPorts,
+    pub(super) own_exposed: Vec<u16>,
 }
 
 impl ProgramPorts {
@@ -70,7 +89,19 @@ impl ProgramPorts {
             (true, true) => named + WORKER_SPARES,
         };
         let spares = (0..count).map(|_| Port::claim()).collect::<io::Result<_>>()?;
-        Ok(Self { main: Port::claim()?, spares })
+        let main = Arc::new(Port::claim()?);
+        Ok(Self { main, spares, exposed: ExposedPorts::default(), own_exposed: Vec::new() })
+    }
+
+    /// Adds the ports of all further images. This one exposes `own`, and the first is its main one.
+    pub(super) fn sharing(self, exposed: &ExposedPorts, own: &[u16]) -> Self {
+        let own = Vec::from_iter(own.iter().filter_map(|seen| exposed.0.get(seen)));
+        Self {
+            main: own.first().map_or(self.main, |first| Arc::clone(first)),
+            exposed: exposed.clone(),
+            own_exposed: own.iter().map(|port| port.number()).collect(),
+            spares: self.spares,
+        }
     }
 
     pub(super) fn spares(&self) -> Vec<u16> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod dumps;
 pub(crate) mod edition;
+pub(super) mod further;
 pub(super) mod mechanism;
 pub(crate) mod preamble;
 pub(super) mod user;

@@ -1,6 +1,7 @@
 //! Starts a program in a fresh folder, waits for its port, and stops it.
 
 mod diagnosis;
+mod further;
 mod idle;
 pub(super) mod output;
 mod part;
@@ -12,12 +13,13 @@ use super::{
     files::{self, file_times::FileTimes},
     messages::GuardMessage,
     plan::readiness,
-    port::ProgramPorts,
-    rules::preamble::ResponseRules,
+    port::{ExposedPorts, ProgramPorts},
+    rules::{edition::Behaviour, preamble::ResponseRules},
     sandbox::{guard::ProcessRole, stop::Stopped},
-    versions::ProgramVersions,
+    versions::{ProgramVersions, image::further::remove_others},
 };
 use crate::agreed::{self, AgreedValues};
+use further::FurtherImages;
 use part::{Part, RunningPart};
 use quorate_client::Endpoint;
 use quorate_system::{Child, Restart};
@@ -42,7 +44,7 @@ const IMAGE_SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl ProgramPlan {
     /// Recreates the program's folder, and returns what runs in it.
-    fn prepare(&self) -> Result<Part, ProgramError> {
+    fn prepare(&self) -> Result<Vec<Part>, ProgramError> {
         let (rules, _line) = Preamble::split(&self.command).map_err(|error| {
             ProgramError::Start { command: self.command.clone(), reason: error.to_string() }
         })?;
@@ -54,7 +56,10 @@ impl ProgramPlan {
         let inputs = store.prepare_inputs(&self.command)?;
         self.create_folder(self.start_time())?;
         rules.check_folder(&self.home)?;
-        Ok(Part::own(self.clone(), inputs))
+        if Behaviour::of(&rules).has_databases {
+            remove_others(&self.home, &rules.further_names(), self.start_time())?;
+        }
+        Ok(Part::all_of(self, inputs))
     }
 
     fn start_time(&self) -> Option<std::time::SystemTime> {
@@ -72,6 +77,7 @@ impl ProgramPlan {
             + self.start_timeout
             + self.readiness.wait
             + settling
+            + self.further_timeout()
     }
 
     fn start_error(&self, reason: &dyn Display) -> ProgramError {
@@ -84,6 +90,7 @@ impl ProgramPlan {
 pub struct Program {
     plan: ProgramPlan,
     running: Option<RunningProgram>,
+    further: FurtherImages,
     /// Whether a request has begun since the last start.
     was_called: bool,
     is_worker: bool,
@@ -111,6 +118,7 @@ impl Program {
         Self {
             plan,
             running: None,
+            further: FurtherImages::default(),
             was_called: false,
             is_worker: false,
             start_time: Duration::ZERO,
@@ -130,20 +138,38 @@ impl Program {
         self.wait_until_started(port).await
     }
 
-    /// Does the part of a restart that writes files. Returns the port that the program gets.
+    /// Does the part of a restart that writes files, and starts the further images.
+    /// Returns the port that the program gets.
     pub(crate) async fn launch(&mut self) -> Result<u16, ProgramError> {
-        let part = self.prepare().await?;
-        self.load_dump(&part).await?;
+        let parts = self.prepare().await?;
+        self.load_dump(&parts).await?;
+        let launched = self.launch_parts(parts).await;
+        if launched.is_err() {
+            self.stop().await;
+        }
+        launched
+    }
+
+    async fn launch_parts(&mut self, parts: Vec<Part>) -> Result<u16, ProgramError> {
         let rules = self.plan.rules();
         let response_rules =
             ResponseRules::of(&rules).map_err(|reason| self.plan.start_error(&reason))?;
-        let prepared = self.in_background(move |_plan| part.prepare()).await?;
-        let ports = ProgramPorts::claim(&rules, self.is_worker);
-        let ports = ports.map_err(|error| self.plan.start_error(&error))?;
-        let port = ports.main.number();
+        let exposed = ExposedPorts::claim(parts.iter().flat_map(|part| part.exposed.clone()));
+        let exposed = exposed.map_err(|error| self.plan.start_error(&error))?;
+        // All folders are checked before any process runs.
+        let prepare_all = |_plan: &ProgramPlan| parts.into_iter().map(Part::prepare).collect();
+        let mut prepared: Vec<_> = self.in_background(prepare_all).await?;
+        let mut own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
         let file_times = self.plan.watch_times(self.plan.start_time());
-        let own = prepared.start(ports, self.is_worker).await?;
-        let relay = self.start_relay(&own.guard, port);
+        for image in prepared {
+            self.further.start(image, &exposed).await?;
+        }
+        let ports = ProgramPorts::claim(&rules, self.is_worker);
+        let ports = ports.map_err(|error| self.plan.start_error(&error))?.sharing(&exposed, &[]);
+        let port = ports.main.number();
+        own.network_of = self.further.first_guard();
+        let own = own.start(ports, self.is_worker).await?;
+        let relay = self.start_relay(self.further.first_guard().or(own.guard.pid()), port);
         self.running = Some(RunningProgram {
             own,
             relay: relay.map_err(|error| self.plan.start_error(&error))?,
@@ -156,7 +182,7 @@ impl Program {
         Ok(port)
     }
 
-    async fn prepare(&mut self) -> Result<Part, ProgramError> {
+    async fn prepare(&mut self) -> Result<Vec<Part>, ProgramError> {
         self.stop().await;
         self.in_background(ProgramPlan::prepare).await
     }
@@ -210,13 +236,14 @@ impl Program {
             file_times.begin_request(Duration::from_millis(time.0));
         }
         running.own.on_request();
+        self.further.on_request();
         let is_reading = matches!(message, GuardMessage::BeginReads(..));
         if std::mem::replace(&mut running.is_reading, is_reading) != is_reading
             && !running.own.is_traced
         {
             agreed::set_counting(&files::temporary(&self.plan.home), !is_reading);
         }
-        running.tell_tracer(message).await;
+        self.tell_tracers(message).await;
     }
 
     /// Announces whether the program executes requests for the first time from now on. Before
@@ -225,14 +252,19 @@ impl Program {
         if let Some(running) = &mut self.running
             && std::mem::replace(&mut running.is_live, is_live) != is_live
         {
-            running.tell_tracer(GuardMessage::Live(is_live)).await;
+            self.tell_tracers(GuardMessage::Live(is_live)).await;
         }
     }
 
     /// Announces that the request of a [worker](Self::worker) has ended.
     pub async fn end_request(&mut self) {
+        self.tell_tracers(GuardMessage::End).await;
+    }
+
+    async fn tell_tracers(&mut self, message: GuardMessage) {
         if let Some(running) = &mut self.running {
-            running.tell_tracer(GuardMessage::End).await;
+            self.further.tell_tracers(message).await;
+            running.own.tell_tracer(message).await;
         }
     }
 
@@ -251,22 +283,36 @@ impl Program {
     /// Returns the error if the program has exited by itself.
     pub fn try_wait(&mut self) -> Option<ProgramError> {
         let running = self.running.as_mut()?;
-        running.own.guard.has_exited().then(|| running.own.exit_error())
+        // The end of a database explains that of its client.
+        let of_further = self.further.try_wait();
+        of_further.or_else(|| running.own.guard.has_exited().then(|| running.own.exit_error()))
+    }
+
+    /// Returns the error if a further image has ended. The program's last answer then counts for
+    /// nothing, because it may only say that its database is gone.
+    pub(crate) async fn find_ended_image(&mut self) -> Option<ProgramError> {
+        self.further.find_ended(self.running.as_ref()?.is_live).await
     }
 
     /// Waits until the program exits by itself. Never returns if it is not running.
     pub async fn wait(&mut self) -> ProgramError {
         let Some(running) = &mut self.running else { return std::future::pending().await };
-        running.own.guard.wait().await;
-        running.own.exit_error()
+        tokio::select! {
+            biased;
+            exit = self.further.wait() => exit,
+            () = running.own.guard.wait() => running.own.exit_error(),
+        }
     }
 
     /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
     pub async fn stop(&mut self) {
-        let Some(running) = &mut self.running else { return };
-        running.own.stop().await;
-        // The handle was kept until now, so a later stop completes a cancelled one.
+        if let Some(running) = &mut self.running {
+            running.own.stop().await;
+        }
+        self.further.stop().await;
+        // The handles were kept until now, so a later stop completes a cancelled one.
         self.running = None;
+        self.further = FurtherImages::default();
     }
 
     /// Stops a program whose files are kept. It gets time to save what it has acknowledged, and the
@@ -286,18 +332,25 @@ impl Program {
             }
         };
         date_files();
-        let outcome = running.own.stop_after_saving(grace).await;
+        let of_own = running.own.stop_after_saving(grace).await;
+        let of_further = self.further.stop_after_saving(grace).await;
         date_files();
         self.running = None;
-        outcome
+        self.further = FurtherImages::default();
+        // No setting keeps the files after a lost process.
+        if of_own.0 == Stopped::Clean || of_further.0 == Stopped::Lost {
+            of_further
+        } else {
+            of_own
+        }
     }
 
     fn guard_id(&self) -> Option<i32> {
         self.running.as_ref()?.own.guard.pid().map(u32::cast_signed)
     }
 
-    fn start_relay(&self, guard: &Child, port: u16) -> io::Result<Option<Child>> {
-        let (Author::Rehearser, Some(guard)) = (self.plan.author, guard.pid()) else {
+    fn start_relay(&self, guard: Option<u32>, port: u16) -> io::Result<Option<Child>> {
+        let (Author::Rehearser, Some(guard)) = (self.plan.author, guard) else {
             return Ok(None);
         };
         let role = ProcessRole::Relay { guard, port };
@@ -373,11 +426,5 @@ impl Program {
             .unwrap_or_default();
         self.stop().await;
         (self.plan.line().to_owned(), self.plan.start_timeout, output)
-    }
-}
-
-impl RunningProgram {
-    async fn tell_tracer(&mut self, message: GuardMessage) {
-        self.own.tell_tracer(message).await;
     }
 }

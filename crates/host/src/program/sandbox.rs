@@ -45,7 +45,10 @@ use super::{
     Author, Mechanism, ProgramPlan, SandboxExceptions, files,
     port::ProgramPorts,
     rules::{edition::Behaviour, mechanism::AGREED_HOME},
-    versions::{ProgramVersions, image::ImageFolders},
+    versions::{
+        ProgramVersions,
+        image::{ImageFolders, ImageStart},
+    },
 };
 use access::AccessList;
 pub use access::POSTGRES_SOCKETS;
@@ -103,6 +106,10 @@ pub(super) struct Sandbox {
     closed_ports: Vec<u16>,
     /// The ports on which the program may listen.
     ports: Vec<u16>,
+    /// The ports of the program's further images.
+    exposed_ports: Vec<u16>,
+    /// If it is sealed, the guard of the program's first image, whose network it joins.
+    pub(super) network_of: Option<u32>,
     /// Whether it may connect only to those, and to its gate.
     is_offline: bool,
     gate_port: Option<u16>,
@@ -140,7 +147,7 @@ impl Sandbox {
     pub(super) fn of(
         plan: &ProgramPlan,
         ports: &ProgramPorts,
-        image: Option<ImageFolders>,
+        image: Option<&ImageStart>,
     ) -> io::Result<Option<Self>> {
         let kernel = KernelFeatures::get()?;
         let exceptions = plan.exceptions.with_environment()?;
@@ -162,10 +169,13 @@ impl Sandbox {
         Ok(Some(Self {
             kernel: KernelFeatures { pids: kernel.pids || sandbox.is_equal, ..kernel.clone() },
             closed_ports: plan.closed_ports.clone(),
-            ports: [ports.spares(), vec![ports.main.number()]].concat(),
+            ports: [ports.spares(), vec![ports.main.number()], ports.own_exposed.clone()].concat(),
+            exposed_ports: ports.exposed.table().into_values().collect(),
             is_offline: plan.rules().has(Mechanism::Offline) || plan.author == Author::Stranger,
             gate_port: plan.gate_port,
-            image,
+            // The folder of a further image does not lie beside the store.
+            root: image.map(|image| access::resolve(&image.root)).or(sandbox.root.clone()),
+            image: image.map(|image| image.folders.clone()),
             ..sandbox
         }))
     }
@@ -214,6 +224,10 @@ impl Sandbox {
     /// Lets the next child of this process enter the sandbox. The process must have one thread, and
     /// may be unable to start another one afterwards.
     pub(super) fn prepare(&self) -> io::Result<()> {
+        if self.is_sealed() {
+            seal::note_machine_sockets(&self.home)?;
+            self.network_of.into_iter().try_for_each(seal::join)?;
+        }
         if self.kernel.has_mounts() {
             let further =
                 if self.image.is_some() { overlay::CAPABILITY } else { CapabilitySet::empty() };
@@ -221,8 +235,7 @@ impl Sandbox {
             let pids = self.kernel.pids && !self.behaviour.is_process_one;
             mounts::prepare(pids, self.maps_user(), further)?;
         }
-        if self.is_sealed() {
-            seal::note_machine_sockets(&self.home)?;
+        if self.is_sealed() && self.network_of.is_none() {
             seal::isolate()?;
         }
         Ok(())
@@ -237,12 +250,7 @@ impl Sandbox {
         let filters = self.kernel.seccomp.then(compile).transpose()?;
         if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
             mounts::name_host()?;
-            overlay::enter(
-                &access,
-                &self.home,
-                (root, &image.volumes),
-                self.behaviour.is_process_one,
-            )?;
+            overlay::enter(&access, &self.home, (root, image), self.behaviour.is_process_one)?;
             std::fs::create_dir_all(&image.working)
                 .and_then(|()| env::set_current_dir(&image.working))
                 .map_err(mounts::context("the image's working folder"))?;

@@ -42,6 +42,7 @@ use super::{
     plan::SystemWatch,
     store_folder::StoreFolder,
 };
+use image::further::FURTHER_FOLDER;
 use linked::LinkedFiles;
 use quorate_proof::sha256;
 use quorate_system::files::{make_folder, rename, write};
@@ -118,6 +119,11 @@ impl ProgramVersions {
             return Err(FilesError::Options(format!(
                 "with --image, --files takes only data, and no links that leave it; remove {link:?}"
             )));
+        }
+        if !Preamble::of(command).with.is_empty()
+            && copy.join(FURTHER_FOLDER).symlink_metadata().is_ok()
+        {
+            return Err(image::further::folder_is_taken());
         }
         fs::write(&file, command).map_err(&to_error)?;
         let from = files.unwrap_or(&copy);

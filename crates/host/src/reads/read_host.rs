@@ -276,6 +276,9 @@ impl<D: Disk> Follower<D> {
             async move { client?.call(&call).await.ok() }
         });
         answer_all(calls, reads.deadline, &mut reads.answers, || _ = self.drop_reads()).await;
+        if running.program.find_ended_image().await.is_some() {
+            reads.answers.clear();
+        }
     }
 
     /// Lets gateways order the waiting reads and new ones. Returns whether reads were taken before.

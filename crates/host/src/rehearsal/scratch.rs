@@ -76,13 +76,13 @@ impl<D> Scratch<'_, D> {
     /// Replaces the saved files with their dump, if the switch would. The old version then loads
     /// that too, so whatever a script leaves out is judged as strictly as at a checkpoint.
     async fn dump_if_due(&mut self) -> Result<(), Setback> {
-        let Some((writer, scripts)) = self.files.due_for(self.new, self.asks_dump) else {
+        let Some((writer, next)) = self.files.due_for(self.new, self.asks_dump) else {
             return Ok(());
         };
         let mut program = Program::new(self.check_room(self.files.plan_of_saved(writer))?);
-        let saved = program.save_dump(&scripts).await;
+        let saved = program.save_dump(&next).await;
         saved.map_err(|error| blame(&error, true, &program))?;
-        self.files.keep_dump(scripts).map_err(doubt)
+        self.files.keep_dump(next.dump).map_err(doubt)
     }
 
     fn check_room(&self, plan: Option<ProgramPlan>) -> Result<ProgramPlan, Setback> {

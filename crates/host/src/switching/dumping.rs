@@ -21,7 +21,7 @@ pub(crate) async fn dump_if_due(
     plan: &ProgramPlan,
     disk: &DiskMargin,
 ) -> Result<Option<StartPoint>, StateLoss> {
-    let Some((writer, scripts)) = states.due_at(start) else { return Ok(None) };
+    let Some((writer, next)) = states.due_at(start) else { return Ok(None) };
     for version in [start.version, writer] {
         if !states.versions().is_complete(&version) {
             return Err(StateLoss::MissingVersion(version));
@@ -29,7 +29,7 @@ pub(crate) async fn dump_if_due(
     }
     let writing = states.plan_of_writer(start, writer, plan);
     let saved =
-        Program::new(writing.ok_or(StateLoss::MissingVersion(writer))?).save_dump(&scripts).await;
+        Program::new(writing.ok_or(StateLoss::MissingVersion(writer))?).save_dump(&next).await;
     // A full disk may cut a dump short.
     disk.check_after()?;
     saved?;

@@ -65,8 +65,12 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
         let detail = "with layer 2, the policy fixes the interval; omit --checkpoint-entries";
         return Err(Refusal::new(400, "deploy-malformed", detail));
     }
-    if has_layer2 && rules.dump.is_some() {
-        return Err(Refusal::new(400, "deploy-malformed", "layer 2 has no dumps; omit --dump"));
+    if has_layer2 && (rules.dump.is_some() || !rules.with.is_empty()) {
+        return Err(Refusal::new(
+            400,
+            "deploy-malformed",
+            "layer 2 takes neither --dump nor --with",
+        ));
     }
     quorate_host::BodyRules::new(&rules.replace.unwrap_or_default())
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
@@ -119,6 +123,12 @@ pub(crate) async fn store(
         }
         if let Some((hash, file)) = asked.env_file_hash().zip(new.env_file) {
             versions.add_env_file(&hash, &EnvFile::read(&file)?)?;
+        }
+        for (name, id) in asked.further_ids() {
+            new.images
+                .get(name)
+                .into_iter()
+                .try_for_each(|archive| versions.roots().add(id, archive))?;
         }
         for text in &new.scripts {
             let script = DumpScript::parse(text.as_bytes(), Path::new("of this deployment"))?;
@@ -403,6 +413,7 @@ mod tests {
             start_wait_ms: None,
             root: None,
             env_file: None,
+            images: Default::default(),
             scripts: Vec::new(),
             again: None,
             discard: Vec::new(),

@@ -1,6 +1,6 @@
 //! Writes the settings under which two instances agreed as a command.
 
-use quorate_config::init::{ImageSpec, ProgramSpec};
+use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
 use quorate_host::{
     CallRules,
     program::{DumpRules, Preamble, quote_for_shell},
@@ -45,6 +45,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
     let given = values
         .into_iter()
         .chain(spec.image.iter().flat_map(added_volumes).map(|path| ("--volume", Some(path))))
+        .chain(spec.further.iter().flat_map(further_options))
         .chain(scripts.map(|script| ("--dump", Some(script))))
         .chain(volatile)
         .chain(spec.own_ports.iter().map(|it| ("--own-port", Some(it.to_string()))))
@@ -56,6 +57,20 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
         .map(ToString::to_string)
         .chain(rules.canonical_json.then(|| "--canonical-json".to_owned()));
     given.chain(others).collect::<Vec<_>>().join(" ")
+}
+
+fn further_options(
+    FurtherSpec { image, rules }: &FurtherSpec,
+) -> Vec<(&'static str, Option<String>)> {
+    let named = |option, value: String| (option, Some(format!("{}={value}", rules.name)));
+    let mut options = vec![named("--with", image.archive.path.display().to_string())];
+    if let Some(words) = &rules.run {
+        let quoted = Vec::from_iter(words.iter().map(|word| quote_for_shell(word)));
+        options.push(named("--with-run", quoted.join(" ")));
+    }
+    let declared = image.declared_volumes(&[]);
+    options.extend(rules.volumes.difference(&declared).map(|path| named("--volume", path.clone())));
+    options
 }
 
 /// Returns the values of `--volume`.

@@ -2,7 +2,7 @@
 
 use super::{instances::Service, settings::Settings};
 use quorate_config::init::ProgramSpec;
-use quorate_host::program::{DumpRules, DumpScript};
+use quorate_host::program::{DumpRules, DumpScript, FURTHER_FOLDER};
 use std::path::{Path, PathBuf};
 
 /// A file that only this database has, and its script.
@@ -22,7 +22,10 @@ fn add_to<'a>(spec: &mut ProgramSpec, files: impl Iterator<Item = &'a PathBuf>) 
     for file in files {
         let found = MARKS.into_iter().find(|(mark, _script)| file.ends_with(mark));
         if let Some(Ok(script)) = found.map(|(_mark, name)| DumpScript::named(Path::new(name))) {
-            spec.scripts.entry(DumpRules::OWN.to_owned()).or_insert(script);
+            let folder = Path::new("work").join(FURTHER_FOLDER);
+            let mut names = spec.further.iter().map(|further| further.rules.name.as_str());
+            let name = names.find(|name| file.starts_with(folder.join(name)));
+            spec.scripts.entry(name.unwrap_or(DumpRules::OWN).to_owned()).or_insert(script);
         }
     }
     spec.scripts.len() > count && spec.rules().check().is_ok()

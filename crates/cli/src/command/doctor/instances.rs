@@ -256,6 +256,8 @@ impl Launcher {
         } else {
             Vec::new()
         };
+        let images = spec.further.iter();
+        let images = images.map(|spec| (spec.rules.name.clone(), spec.image.archive.path.clone()));
         let scripts = spec.scripts.values().filter(|script| !script.is_built_in());
         ProgramPlan {
             command: spec.rules().join(&spec.run),
@@ -264,6 +266,7 @@ impl Launcher {
             root: spec.root.as_ref().map(|root| root.path.clone()),
             env_file: spec.env_file.as_ref().map(|file| file.path.clone()),
             further: FurtherInputs {
+                images: images.collect(),
                 scripts: Vec::from_iter(scripts.map(|script| script.source.clone())),
             },
             inherits: None,

@@ -155,7 +155,11 @@ fn is_in_volume(spec: &ImageSpec, folder: &str) -> bool {
 
 /// Makes a folder a volume, if it can be one. A volume with the code would hide every update.
 fn add_volume(spec: &mut ImageSpec, folder: String) {
-    if is_in_volume(spec, &folder) || spec.image.may_have_code_in(&folder) {
+    // That of a further image begins with its name.
+    if !folder.starts_with('/')
+        || is_in_volume(spec, &folder)
+        || spec.image.may_have_code_in(&folder)
+    {
         return;
     }
     let mut rules = spec.rules.clone();

@@ -75,7 +75,7 @@ impl DumpRules {
     }
 
     /// `images` are the names of the version's further images.
-    pub(super) fn check(&self, images: &[&str]) -> Result<(), String> {
+    pub(super) fn check(&self, images: &[String]) -> Result<(), String> {
         if self.scripts.is_empty() {
             return Err("--dump-entries needs --dump".to_owned());
         }
@@ -85,7 +85,7 @@ impl DumpRules {
         if self.hashes().count() != self.scripts.len() {
             return Err("a dump script is named by 64 hex digits".to_owned());
         }
-        let is_unknown = |name: &&String| *name != Self::OWN && !images.contains(&name.as_str());
+        let is_unknown = |name: &&String| *name != Self::OWN && !images.contains(name);
         match self.scripts.keys().find(is_unknown) {
             Some(name) => Err(format!("--dump names the image {name:?}, but no --with does")),
             None => Ok(()),
@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn an_unknown_image_and_an_interval_without_a_script_are_refused() {
-        let check = |names| DumpRules::inherit(rules(names), None).unwrap().check(&["db"]);
+        let check =
+            |names| DumpRules::inherit(rules(names), None).unwrap().check(&["db".to_owned()]);
         assert_eq!(check("A db=B entries-10"), Ok(()));
         for (names, refusal) in [
             ("cache=A", "\"cache\", but no --with"),

@@ -46,6 +46,8 @@ pub(crate) struct Behaviour {
     pub(crate) shares_network: bool,
     /// Whether its checkpoints need the votes of a quorum.
     pub(crate) has_voted_checkpoints: bool,
+    /// Whether it can have dumps and further images, so that a start removes the state of one.
+    pub(crate) has_databases: bool,
 }
 
 impl Behaviour {
@@ -84,6 +86,7 @@ impl Behaviour {
             dates_all_files: is_new,
             shares_network: is_new,
             has_voted_checkpoints: is_new,
+            has_databases: is_new,
         }
     }
 }

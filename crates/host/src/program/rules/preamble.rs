@@ -14,6 +14,7 @@
 use super::{
     dumps::{self, DumpRules},
     edition::Behaviour,
+    further::{self, FurtherImage},
     mechanism::AGREED_PORT,
 };
 use crate::{
@@ -80,6 +81,9 @@ pub struct Preamble {
     /// ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub env_file: Option<String>,
+    /// The images that start before its own, in this order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<FurtherImage>,
     /// How its databases are dumped. A deployment keeps the scripts that it does not name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dump: Option<DumpRules>,
@@ -112,6 +116,7 @@ impl Preamble {
         root: None,
         image: None,
         env_file: None,
+        with: Vec::new(),
         dump: None,
         again: None,
     };
@@ -146,7 +151,10 @@ impl Preamble {
     /// Returns the first edition under which a version can have these inputs and this user.
     #[must_use]
     pub fn edition_min(&self) -> Option<u8> {
-        if self.user().is_some_and(|user| user != Self::NONE) || self.scripts().next().is_some() {
+        if self.user().is_some_and(|user| user != Self::NONE)
+            || self.scripts().next().is_some()
+            || !self.with.is_empty()
+        {
             return Some(Behaviour::EDITION);
         }
         if self.env_file_hash().is_some() || self.image.is_some() {
@@ -176,6 +184,11 @@ impl Preamble {
                 other if other.starts_with(dumps::PREFIX) => {
                     let dump = rules.dump.get_or_insert_default();
                     let added = dump.add_named(&other[dumps::PREFIX.len()..]);
+                    added.ok_or_else(|| PreambleError(name.clone()))?;
+                }
+                other if other.starts_with(further::PREFIX) => {
+                    let added =
+                        FurtherImage::add_named(&mut rules.with, &name[further::PREFIX.len()..]);
                     added.ok_or_else(|| PreambleError(name.clone()))?;
                 }
                 IMAGE => _ = rules.image.get_or_insert_default(),
@@ -225,7 +238,8 @@ impl Preamble {
             [IMAGE.to_owned()].into_iter().chain(port).chain(volumes).chain(user)
         });
         let dump = self.dump.iter().flat_map(DumpRules::names);
-        let inputs = root.chain(image).chain(env_file).chain(dump);
+        let further = self.with.iter().flat_map(FurtherImage::names);
+        let inputs = root.chain(image).chain(env_file).chain(further).chain(dump);
         plain.chain(edition).chain(ports).chain(inputs).collect()
     }
 
@@ -243,7 +257,8 @@ impl Preamble {
         }
         self.check_inputs()?;
         self.image.iter().try_for_each(ImageRules::check)?;
-        self.dump.iter().try_for_each(|dump| dump.check(&[]))?;
+        FurtherImage::check_all(&self.with)?;
+        self.dump.iter().try_for_each(|dump| dump.check(&self.further_names()))?;
         let Some(ports) = &self.own_ports else { return Ok(()) };
         if !self.has(Mechanism::Trace) || self.edition == 0 {
             return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
@@ -263,7 +278,10 @@ impl Preamble {
         if self.user().is_some() && !Behaviour::of(self).has_users {
             return Err("--user needs edition 4");
         }
-        if self.dump.is_some() && self.edition < Behaviour::EDITION {
+        if !self.with.is_empty() && !Behaviour::of(self).is_process_one {
+            return Err("--with needs --image, and edition 4");
+        }
+        if self.dump.is_some() && !Behaviour::of(self).has_databases {
             return Err("--dump needs edition 4");
         }
         if (self.root.is_some() || self.image.is_some()) && self.root_hash().is_none() {

@@ -31,7 +31,8 @@ impl Program {
             }
             tracer::is_go(File::open(format!("/proc/{process}/exe")).ok()?).then_some(Mechanism::Go)
         };
-        self.guard_id().into_iter().flat_map(process_tree).filter_map(runtime).collect()
+        let guards = self.further.guards().map(u32::cast_signed).chain(self.guard_id());
+        guards.flat_map(process_tree).filter_map(runtime).collect()
     }
 
     /// Counts the processes that share the listener on this port, without those that started them.

@@ -21,7 +21,10 @@ use crate::{
         states::folder,
         versions::{
             PreparedInputs,
-            image::{ImageStart, OutsideWrites},
+            image::{
+                ImageStart, OutsideWrites,
+                further::{self, FurtherStart},
+            },
         },
     },
     text::quote_for_shell,
@@ -53,6 +56,10 @@ pub(super) struct Part {
     pub(super) name: String,
     pub(super) plan: ProgramPlan,
     image: Option<ImageStart>,
+    /// For a further image, the ports that it exposes.
+    pub(super) exposed: Vec<u16>,
+    /// The folder of the whole program.
+    program_home: PathBuf,
     variables: BTreeMap<String, String>,
     /// The script that runs instead of its command, and its argument.
     script: Option<(DumpScript, &'static str)>,
@@ -60,13 +67,15 @@ pub(super) struct Part {
 
 /// A part whose folders were checked. No process may use those before it starts.
 pub(super) struct PreparedPart {
-    part: Part,
+    pub(super) part: Part,
+    /// If the program is sealed, the guard whose network this part joins.
+    pub(super) network_of: Option<u32>,
     command: PreparedCommand,
 }
 
 #[derive(Debug)]
 pub(super) struct RunningPart {
-    command: String,
+    pub(super) command: String,
     /// The port on which it believes that it listens.
     pub(super) seen_port: u16,
     pub(super) guard: Child,
@@ -80,9 +89,47 @@ pub(super) struct RunningPart {
 }
 
 impl Part {
-    pub(super) fn own(plan: ProgramPlan, inputs: PreparedInputs) -> Self {
-        let PreparedInputs { image, variables } = inputs;
-        Self { name: DumpRules::OWN.to_owned(), plan, image, variables, script: None }
+    /// Returns the parts of a program in the order of their start, so the program itself is last.
+    pub(super) fn all_of(plan: &ProgramPlan, inputs: PreparedInputs) -> Vec<Self> {
+        let PreparedInputs { image, further, variables } = inputs;
+        let own = Self {
+            name: DumpRules::OWN.to_owned(),
+            plan: plan.clone(),
+            image,
+            exposed: Vec::new(),
+            program_home: plan.home.clone(),
+            variables,
+            script: None,
+        };
+        let part_of = |FurtherStart { name, command, image, ports }| Self {
+            plan: plan.of_further(&name, command),
+            name,
+            variables: image.variables.clone(),
+            image: Some(image),
+            exposed: ports,
+            ..own.clone()
+        };
+        let mut parts = Vec::from_iter(further.into_iter().map(part_of));
+        parts.push(own);
+        parts
+    }
+
+    pub(super) fn is_further(&self) -> bool {
+        self.name != DumpRules::OWN
+    }
+
+    /// Whether the program's folder has a state of this part. A new image has none.
+    pub(super) fn has_state(&self) -> bool {
+        let folder = files::work(&self.program_home).join(further::folder_of(&self.name));
+        !self.is_further() || folder.symlink_metadata().is_ok()
+    }
+
+    fn log(&self) -> PathBuf {
+        if self.is_further() {
+            self.program_home.join(format!("output-{}.log", self.name))
+        } else {
+            files::log(&self.program_home)
+        }
     }
 
     /// Returns the run of a script in this part's place. Each verb has its own seed.
@@ -98,6 +145,11 @@ impl Part {
     /// Checks and fills its volumes, and writes the files that it may only read.
     pub(super) fn prepare(mut self) -> Result<PreparedPart, ProgramError> {
         let plan = &self.plan;
+        if self.is_further() {
+            further::create_folders(&self.program_home, &self.name, plan.start_time())?;
+        } else if !plan.rules().with.is_empty() {
+            further::create_parent(&self.program_home, plan.start_time())?;
+        }
         if let Some(image) = &self.image {
             let last_files = plan.inherits.as_ref().and_then(InheritedFiles::shipped);
             image.fill_volumes(
@@ -126,7 +178,7 @@ impl Part {
             command.variables.push(("QUORATE_STATE_FOLDERS", self.list_state_folders()));
         }
         command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
-        Ok(PreparedPart { part: self, command })
+        Ok(PreparedPart { part: self, network_of: None, command })
     }
 
     /// The interpreter is named, because the data folder may forbid executing files.
@@ -173,7 +225,10 @@ impl PreparedPart {
         let usual_port = if is_traced { AGREED_PORT } else { claimed.main.number() };
         let port = image.map_or(usual_port, |image| image.port);
         image.iter().try_for_each(|image| image.command.restore_stop_signal())?;
-        let sandbox = Sandbox::of(plan, &claimed, image.map(|image| image.folders.clone()))?;
+        let mut sandbox = Sandbox::of(plan, &claimed, image)?;
+        if let Some(sandbox) = &mut sandbox {
+            sandbox.network_of = self.network_of;
+        }
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
@@ -189,6 +244,8 @@ impl PreparedPart {
             port: claimed.main.number(),
             seen_port: port,
             spare_ports: claimed.spares(),
+            exposed_ports: claimed.exposed.table(),
+            announces_end: self.part.is_further() && script.is_none(),
             folders,
             clock_file: clock_file.as_ref().map(ClockFile::path),
             opened: system_watch.is_some().then(|| files::opened(&plan.home)),
@@ -209,21 +266,32 @@ impl PreparedPart {
             is_script: script.is_some(),
         };
         let (guard, output) = self.start_guard(&ProcessRole::Guard(job, sandbox), port)?;
-        let command =
-            if image.is_some() { plan.line().into() } else { plan.expand(plan.line(), port) };
+        let watch_outside = |image: &ImageStart| {
+            OutsideWrites::new(&plan.home, &image.root, plan.notices.clone())
+                .of_image(&self.part.name)
+        };
         Ok(RunningPart {
-            command,
+            command: self.describe(port),
             seen_port: port,
             guard,
             output,
             is_traced,
             lock: files::lock(&plan.home),
             clock_file,
-            outside_writes: image
-                .map(|image| OutsideWrites::new(&plan.home, &image.root, plan.notices.clone())),
+            outside_writes: image.map(watch_outside),
             _ports: claimed,
             _system_watch: system_watch,
         })
+    }
+
+    /// Returns how messages name it.
+    fn describe(&self, port: u16) -> String {
+        let Part { name, plan, image, .. } = &self.part;
+        match image {
+            _ if self.part.is_further() => format!("--with {name}"),
+            Some(_) => plan.line().to_owned(),
+            None => plan.expand(plan.line(), port),
+        }
     }
 
     fn start_guard(&self, role: &ProcessRole, port: u16) -> io::Result<(Child, ProgramOutput)> {
@@ -240,12 +308,8 @@ impl PreparedPart {
             .stderr(writer);
         let guard = Child::start_guard(&mut command)?;
         let text = plan.readiness.output.as_deref().unwrap_or_default();
-        let output = ProgramOutput::follow_and_search(
-            reader,
-            files::log(&plan.home),
-            text,
-            plan.notices.clone(),
-        )?;
+        let output =
+            ProgramOutput::follow_and_search(reader, self.part.log(), text, plan.notices.clone())?;
         Ok((guard, output))
     }
 }

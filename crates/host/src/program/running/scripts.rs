@@ -3,13 +3,14 @@
 use super::{Program, part::Part};
 use crate::{
     program::{
-        DumpRules, FilesError, ProgramError, ProgramPlan, ScriptFailure, files,
+        DumpRules, FilesError, Preamble, ProgramError, ProgramPlan, ScriptFailure, files,
         port::ProgramPorts,
         sandbox::{NOT_CONFINED, stop::Stopped},
-        versions::ProgramVersions,
+        versions::{ProgramVersions, image::further::remove_others},
     },
     text::parse_digest,
 };
+use quorate_types::Digest;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -35,34 +36,50 @@ impl ProgramPlan {
 }
 
 impl Program {
-    /// Fills the program's folder, and lets these scripts replace its files with a dump.
-    pub(crate) async fn save_dump(&mut self, scripts: &DumpRules) -> Result<(), ProgramError> {
-        let part = self.prepare().await?;
-        self.run_script(&part, scripts, "save").await
+    /// Fills the program's folder, and lets the `next` version's scripts replace its files with a
+    /// dump.
+    pub(crate) async fn save_dump(&mut self, next: &Preamble) -> Result<(), ProgramError> {
+        let parts = self.prepare().await?;
+        self.run_scripts(&parts, &next.dump.clone().unwrap_or_default(), "save").await?;
+        let names = next.further_names();
+        let remove =
+            move |plan: &ProgramPlan| Ok(remove_others(&plan.home, &names, plan.start_time())?);
+        self.in_background(remove).await
     }
 
     /// Undoes that, if the program's folder was filled from a dump.
-    pub(super) async fn load_dump(&self, part: &Part) -> Result<(), ProgramError> {
+    pub(super) async fn load_dump(&self, parts: &[Part]) -> Result<(), ProgramError> {
         let loaders = self.plan.inherits.as_ref().and_then(|inherits| inherits.loaders.as_ref());
         let Some(scripts) = loaders else { return Ok(()) };
         if scripts.scripts.is_empty() {
             let reason = "its files are a dump, and it has no script; deploy it with --dump";
             return Err(FilesError::Options(reason.to_owned()).into());
         }
-        self.run_script(part, scripts, "load").await
+        self.run_scripts(parts, scripts, "load").await
+    }
+
+    async fn run_scripts(
+        &self,
+        parts: &[Part],
+        DumpRules { scripts, .. }: &DumpRules,
+        verb: &'static str,
+    ) -> Result<(), ProgramError> {
+        for part in parts.iter().filter(|part| part.has_state()) {
+            if let Some(hash) = scripts.get(&part.name).and_then(|hash| parse_digest(hash)) {
+                self.run_script(part, &hash, verb).await?;
+            }
+        }
+        Ok(())
     }
 
     /// A script's processes end with it, or when this future is dropped.
     async fn run_script(
         &self,
         part: &Part,
-        DumpRules { scripts, .. }: &DumpRules,
+        hash: &Digest,
         verb: &'static str,
     ) -> Result<(), ProgramError> {
-        let Some(hash) = scripts.get(&part.name).and_then(|hash| parse_digest(hash)) else {
-            return Ok(());
-        };
-        let script = ProgramVersions::beside(&self.plan.home).read_script(&hash)?;
+        let script = ProgramVersions::beside(&self.plan.home).read_script(hash)?;
         let run = part.with_script(script, verb);
         let prepare = move |plan: &ProgramPlan| Ok((run.prepare()?, plan.script_timeout()));
         let (prepared, limit) = self.in_background(prepare).await?;

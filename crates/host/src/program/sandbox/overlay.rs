@@ -10,17 +10,20 @@ use super::{
     mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
 };
 use crate::program::{
-    files,
+    FURTHER_FOLDER, files,
     rules::mechanism::{AGREED_HOME, REAPER_PATH},
-    versions::{image::Volume, root::Lookup as _},
+    versions::{
+        image::{ImageFolders, Volume},
+        root::Lookup as _,
+    },
 };
 use rustix::{
     mount::{MountPropagationFlags, mount, mount_change},
     thread::CapabilitySet,
 };
 use std::{
-    fs::{self, Permissions},
-    io,
+    fs::{self, File, Permissions},
+    io::{self, Write as _},
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::Command,
@@ -50,12 +53,13 @@ struct Mount {
 pub(super) fn enter(
     access: &AccessList,
     home: &Path,
-    (root, volumes): (&Path, &[Volume]),
+    (root, image): (&Path, &ImageFolders),
     has_reaper: bool,
 ) -> io::Result<()> {
     let home = below(OLD, &home.canonicalize()?);
     mounts::in_new_root(|| {
         mount_overlay(&below(OLD, root), &home)?;
+        add_hosts(&image.hosts).map_err(context("/etc/hosts"))?;
         let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
         for folder in ["/dev", AGREED_HOME] {
             mount_tmpfs(&in_new_root(folder), c"mode=755")?;
@@ -65,7 +69,7 @@ pub(super) fn enter(
         }
         mount_tmpfs(&in_new_root("/dev/shm"), c"mode=1777")?;
         mounts::mount_devices()?;
-        let all = list_mounts(access, &home, volumes)?;
+        let all = list_mounts(access, &home, &image.volumes)?;
         all.iter()
             .try_for_each(|mount| mounts::create_mount_point(&mount.source, &mount.target))?;
         for (path, target) in &access.links {
@@ -76,11 +80,29 @@ pub(super) fn enter(
             bind(&source, &target)?;
             writable.extend(is_writable.then_some(target));
         }
+        if image.holds_further {
+            // The program can neither read nor rename what a mount covers.
+            mount_tmpfs(&files::work(&in_new_root(AGREED_HOME)).join(FURTHER_FOLDER), c"mode=755")?;
+        }
         mounts::mount_proc()?;
         // Otherwise the machine's later mounts would arrive here, and be writable.
         mount_change(NEW, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
         mounts::make_read_only(&writable)
     })
+}
+
+/// Lets these names lead to the loopback. The file keeps its time, and changes only in the overlay.
+fn add_hosts(names: &[String]) -> io::Result<()> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let path = resolved(Path::new("/etc/hosts"))?;
+    let found = path.symlink_metadata()?;
+    if !found.is_file() {
+        return Err(io::Error::other("it is no file in the image"));
+    }
+    write!(File::options().append(true).open(&path)?, "\n127.0.0.1 {}\n", names.join(" "))?;
+    files::set_time(&path, found.modified()?)
 }
 
 fn write_reaper() -> io::Result<()> {

@@ -76,7 +76,8 @@ fn open_ports(sandbox: &Sandbox) -> impl Iterator<Item = u16> {
     (1..=u16::MAX).filter(move |port| {
         let is_wanted = !sandbox.is_offline || sandbox.gate_port == Some(*port);
         let is_closed = instances.contains(port) || sandbox.closed_ports.contains(port);
-        is_wanted && !is_closed || sandbox.ports.contains(port)
+        let is_own = sandbox.ports.contains(port) || sandbox.exposed_ports.contains(port);
+        is_wanted && !is_closed || is_own
     })
 }
 

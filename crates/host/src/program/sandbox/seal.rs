@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The relay binds the program's port on the machine, enters that network, and listens once the
-//! program does. It only accepts, so nothing leads the other way.
+//! program does. It only accepts, so nothing leads the other way. All images of a program share
+//! the network of its first one.
 
 use super::mounts::context;
 use crate::{listener::LOOPBACK_DEVICE, program::plan::readiness::AddressSearch};
@@ -53,9 +54,22 @@ const BACKLOG: u32 = 16;
 /// Gives this process and its children a network of their own. If memory runs out, the kernel kills
 /// them first, because all members rehearse at about the same time.
 pub(super) fn isolate() -> io::Result<()> {
-    fs::write("/proc/self/oom_score_adj", "1000").map_err(context("oom_score_adj"))?;
+    yield_memory()?;
     super::mounts::unshare(UnshareFlags::NEWNET).map_err(context("a network namespace"))?;
     raise_loopback().map_err(context("its loopback"))
+}
+
+/// Like [`isolate`], with the network that another guard has made.
+pub(super) fn join(guard: u32) -> io::Result<()> {
+    yield_memory()?;
+    if is_shared(guard, "net")? {
+        return Err(io::Error::other("the first image has no network of its own"));
+    }
+    enter_namespaces(guard).map_err(context("the network of the first image"))
+}
+
+fn yield_memory() -> io::Result<()> {
+    fs::write("/proc/self/oom_score_adj", "1000").map_err(context("oom_score_adj"))
 }
 
 /// Sends `RTM_NEWLINK` with an `ifinfomsg`. See rtnetlink(7).
@@ -123,19 +137,28 @@ pub(super) fn relay(guard: u32, port: u16) -> io::Result<Infallible> {
     })
 }
 
-fn enter_network_of(guard: u32) -> io::Result<()> {
-    let path = |kind: &str| format!("/proc/{guard}/ns/{kind}");
-    let is_shared = |kind: &str| -> io::Result<bool> {
-        Ok(fs::read_link(path(kind))? == fs::read_link(format!("/proc/self/ns/{kind}"))?)
-    };
-    while is_shared("net")? {
-        thread::sleep(POLL_PERIOD);
-    }
+fn namespace(guard: u32, kind: &str) -> String {
+    format!("/proc/{guard}/ns/{kind}")
+}
+
+fn is_shared(guard: u32, kind: &str) -> io::Result<bool> {
+    Ok(fs::read_link(namespace(guard, kind))? == fs::read_link(format!("/proc/self/ns/{kind}"))?)
+}
+
+fn enter_namespaces(guard: u32) -> io::Result<()> {
     for (name, kind) in [("user", LinkNameSpaceType::User), ("net", LinkNameSpaceType::Network)] {
-        if !is_shared(name)? {
-            move_into_link_name_space(File::open(path(name))?.as_fd(), Some(kind))?;
+        if !is_shared(guard, name)? {
+            move_into_link_name_space(File::open(namespace(guard, name))?.as_fd(), Some(kind))?;
         }
     }
+    Ok(())
+}
+
+fn enter_network_of(guard: u32) -> io::Result<()> {
+    while is_shared(guard, "net")? {
+        thread::sleep(POLL_PERIOD);
+    }
+    enter_namespaces(guard)?;
     let none = CapabilitySet::empty();
     let sets = CapabilitySets { effective: none, permitted: none, inheritable: none };
     Ok(set_capabilities(None, sets)?)

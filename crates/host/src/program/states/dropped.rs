@@ -15,7 +15,7 @@ mod tests;
 pub(crate) use stranded::StrandedFiles;
 
 use super::{KeptStates, folder::FolderIndex, served::ServedFiles};
-use crate::program::FilesError;
+use crate::program::{FilesError, versions::image::further};
 use folders::ProgramFolders;
 use quorate_gateway::RemovedFiles;
 use quorate_types::Digest;
@@ -34,6 +34,8 @@ pub struct DroppedFiles {
     /// The written files that the new version's image cannot reach. Those of `HOME` begin with
     /// `~/`.
     pub stranded: DataPaths,
+    /// The folders of the further images that it lacks.
+    pub of_removed_images: DataPaths,
     /// The volumes of that image.
     pub volumes: BTreeSet<String>,
     /// The written files in the home of the image's user, if the new version's has another home.
@@ -110,6 +112,15 @@ impl KeptStates {
         if let Some(image) = image_of(new) {
             dropped.stranded = stranded::stranded_by(&folders, image_of(&writer).as_ref(), &image);
             dropped.volumes = image.volumes;
+        }
+        let further_of =
+            |version: &Digest| self.versions().rules_of(version).unwrap_or_default().with;
+        let kept = further_of(new);
+        for image in further_of(&writer) {
+            if !image.volumes.is_empty() && kept.iter().all(|other| other.name != image.name) {
+                let folder = further::folder_of(&image.name);
+                dropped.of_removed_images.add(&folder, &folder);
+            }
         }
         if let Some((user, home)) = self.versions().account_of(&writer)
             && self.versions().account_of(new).is_some_and(|(_user, new_home)| new_home != home)

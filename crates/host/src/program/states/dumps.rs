@@ -23,7 +23,9 @@ use super::{
     spare::StoreSpare,
     start::KeptState,
 };
-use crate::program::{DumpRules, FilesError, ProgramPlan, files::ROOTS, rules::edition::Behaviour};
+use crate::program::{
+    DumpRules, FilesError, Preamble, ProgramPlan, files::ROOTS, rules::edition::Behaviour,
+};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::{
     files::{make_folder, rename, sync_parent},
@@ -77,16 +79,17 @@ impl KeptStates {
         manifest.form != Form::Dump
             && !self.versions().contains(&manifest.version)
             && !kept_layer::exists(folder)
-            && writer.is_some_and(|rules| Behaviour::of(&rules).has_voted_checkpoints)
+            && writer.is_some_and(|rules| Behaviour::of(&rules).has_databases)
     }
 
-    /// Returns the version that has written the files at a point, if they are due, and the scripts
-    /// that dump them.
-    pub(crate) fn due_at(&self, start: &StartPoint) -> Option<(Digest, DumpRules)> {
+    /// Returns the version that has written the files at a point, if they are due, and the rules
+    /// with the scripts that dump them.
+    pub(crate) fn due_at(&self, start: &StartPoint) -> Option<(Digest, Preamble)> {
         let kept = start.kept.as_ref()?;
         let writer = kept.shipped?;
         let is_due = kept.form == Form::Due || kept.form == Form::Files && writer != start.version;
-        if is_due { Some((writer, self.scripts_of(&start.version)?)) } else { None }
+        let next = self.versions().rules_of(&start.version)?;
+        (is_due && next.dump.is_some()).then_some((writer, next))
     }
 
     /// Returns the entry of the last dump, or of the last state that needed none.

@@ -16,7 +16,7 @@ use super::{
     start::KeptState,
 };
 use crate::program::{
-    Author, DumpRules, FilesError, NoticeBoard, ProgramPlan,
+    Author, DumpRules, FilesError, NoticeBoard, Preamble, ProgramPlan,
     files::{self, ROOTS},
 };
 use quorate_types::{Digest, Index, UnixMillis, Wire as _};
@@ -106,8 +106,8 @@ impl ScratchFiles {
     }
 
     /// Returns the version that has written the saved files, if the switch to `new` dumps them, and
-    /// the scripts for that.
-    pub(crate) fn due_for(&self, new: Digest, asks_dump: bool) -> Option<(Digest, DumpRules)> {
+    /// the rules with the scripts for that.
+    pub(crate) fn due_for(&self, new: Digest, asks_dump: bool) -> Option<(Digest, Preamble)> {
         let mut next = StartPoint { version: new, ..self.saved.clone() };
         let kept = next.kept.as_mut()?;
         if asks_dump && kept.form == Form::Files {
@@ -117,7 +117,7 @@ impl ScratchFiles {
     }
 
     /// Keeps what these scripts have made of the saved files, in their place.
-    pub(crate) fn keep_dump(&mut self, scripts: DumpRules) -> Result<(), FilesError> {
+    pub(crate) fn keep_dump(&mut self, scripts: Option<DumpRules>) -> Result<(), FilesError> {
         let home = &self.plan.home;
         let folder = dump_beside(home);
         let to_error = FilesError::at(&folder);
@@ -125,7 +125,7 @@ impl ScratchFiles {
         let manifest = self.states.move_dump(home, &folder, &self.saved).map_err(&to_error)?;
         fs::write(folder.join("note"), manifest.to_wire()).map_err(&to_error)?;
         self.saved.kept = Some(KeptState::of(folder, &manifest));
-        self.loaders = Some(scripts);
+        self.loaders = scripts;
         remove(&saved_beside(home))
     }
 

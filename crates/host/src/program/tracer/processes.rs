@@ -20,8 +20,12 @@ use crate::program::{
     notices::print_line,
     rules::edition::Behaviour,
 };
-use nix::unistd::Pid;
-use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
+use nix::unistd::{Pid, close};
+use std::{
+    fs::File,
+    os::{fd::IntoRawFd as _, unix::process::ExitStatusExt as _},
+    process::ExitStatus,
+};
 
 pub(super) struct Processes {
     init: i32,
@@ -36,6 +40,8 @@ pub(super) struct Processes {
     signals: Signals,
     parents: Parents,
     stopping: Option<Stopping>,
+    /// Whether the replica must still learn of the program's end.
+    announces_end: bool,
 }
 
 impl Processes {
@@ -52,6 +58,7 @@ impl Processes {
             signals: Signals::default(),
             parents: Parents::default(),
             stopping: None,
+            announces_end: program.announces_end,
         }
     }
 
@@ -170,6 +177,10 @@ impl Processes {
 
     /// Ends the whole program, if its machine has killed this thread, or a server has crashed.
     fn check_loss(&mut self, thread: Thread, status: ExitStatus) {
+        // A process keeps its sockets until its leader has passed this point too.
+        if [Some(self.init), self.family.first].contains(&Some(thread.0.as_raw())) {
+            self.announce_end();
+        }
         if let Some(signal) = self.deaths.on_exit(thread, status.into_raw()) {
             let name = name_of(thread.process().unwrap_or(thread).0.as_raw());
             return self.end_all(&format!(
@@ -191,7 +202,17 @@ impl Processes {
         }
     }
 
+    /// Closes the guard's pipe, so that the replica's next message fails. Otherwise a program would
+    /// answer with an error when its database dies, and that could enter the log.
+    fn announce_end(&mut self) {
+        if std::mem::take(&mut self.announces_end) && close(libc::STDIN_FILENO).is_ok() {
+            // This takes the descriptor, and reads like a pipe that the replica has closed.
+            let _ = File::open("/dev/null").map(File::into_raw_fd);
+        }
+    }
+
     fn end_all(&mut self, reason: &str) {
+        self.announce_end();
         self.deaths.is_over = true;
         kill_tree(self.init);
         print_line(reason);

@@ -31,16 +31,16 @@ impl ProgramVersions {
         Ok(matches(&Preamble::of(&command))? || matches(&Preamble::NEWEST)?)
     }
 
-    /// Makes the next start of a version unpack its root again.
+    /// Makes the next start of a version unpack its roots again.
     pub(in crate::program) fn drop_root(&self, version: &Digest) -> Result<(), FilesError> {
-        let Some(root) = self.rules_of(version).and_then(|rules| rules.root_id()) else {
-            return Ok(());
-        };
-        let archive = self.roots().archive(root).path;
-        if archive.exists() && shows_damage(root.check(&archive).and(Ok(true))) {
-            self.store.set_aside(&archive, VERSION_DAMAGED)?;
+        for root in self.rules_of(version).unwrap_or_default().root_ids() {
+            let archive = self.roots().archive(root).path;
+            if archive.exists() && shows_damage(root.check(&archive).and(Ok(true))) {
+                self.store.set_aside(&archive, VERSION_DAMAGED)?;
+            }
+            self.roots().remove_unpacked(root)?;
         }
-        self.roots().remove_unpacked(root)
+        Ok(())
     }
 
     /// Returns a warning while a version or a root lies aside. Their names begin with a hash.

@@ -6,6 +6,7 @@
 //! | module | job |
 //! |---|---|
 //! | this one | derives a start from the image's configuration |
+//! | `further` | does so for an image that runs beside it |
 //! | `asked` | finds the volumes that an image and the options ask for |
 //! | `words` | splits `--run` into words |
 //! | `users` | looks up its user |
@@ -14,6 +15,7 @@
 
 mod asked;
 mod filled;
+pub(crate) mod further;
 mod outside;
 #[cfg(test)]
 mod tests;
@@ -56,6 +58,10 @@ pub(crate) struct ImageCommand {
 pub(crate) struct ImageFolders {
     pub(crate) working: PathBuf,
     pub(crate) volumes: Vec<Volume>,
+    /// The names of the version's further images.
+    pub(crate) hosts: Vec<String>,
+    /// Whether its `work` holds the states of those.
+    pub(crate) holds_further: bool,
 }
 
 impl ImageFolders {
@@ -84,13 +90,13 @@ pub(crate) struct ImageStart {
 impl Image {
     /// Returns a version's line. `run` replaces the image's `Cmd`.
     pub fn line(&self, run: Option<&str>) -> Result<String, FilesError> {
-        let process = &self.config.process;
-        let arguments = run.map_or(Ok(process.cmd.clone()), words::split);
-        // This is how an image resets the entrypoint of its base.
-        let entrypoint = if process.entrypoint == [""] { &[] } else { &process.entrypoint[..] };
-        let words = [entrypoint.to_vec(), arguments.map_err(FilesError::Options)?].concat();
-        let line = serde_json::json!(words).to_string();
-        words_of(&line).and(Ok(line)).map_err(FilesError::Options)
+        let arguments = run.map(words::split).transpose();
+        arguments.and_then(|words| self.config.line(words)).map_err(FilesError::Options)
+    }
+
+    /// Returns the port on which it gets requests under these rules.
+    pub fn port(&self, rules: &ImageRules) -> Result<u16, FilesError> {
+        self.config.port(rules).map_err(FilesError::Options)
     }
 
     /// Whether a folder holds the image's working folder, and that is not empty.
@@ -141,6 +147,15 @@ impl ImageConfig {
         ports.sort_unstable();
         ports.dedup();
         ports
+    }
+
+    fn line(&self, arguments: Option<Vec<String>>) -> Result<String, String> {
+        let process = &self.process;
+        // This is how an image resets the entrypoint of its base.
+        let entrypoint = if process.entrypoint == [""] { &[] } else { &process.entrypoint[..] };
+        let words = [entrypoint, arguments.as_ref().unwrap_or(&process.cmd)].concat();
+        let line = serde_json::json!(words).to_string();
+        words_of(&line).and(Ok(line))
     }
 
     fn port(&self, rules: &ImageRules) -> Result<u16, String> {
@@ -209,6 +224,7 @@ impl ImageStart {
         line: &str,
     ) -> Result<Option<Self>, FilesError> {
         let records_volumes = Behaviour::of(rules).records_volumes;
+        let hosts = rules.further_names();
         let Some((unpacked, rules)) = rules.unpacked_root().zip(rules.image.as_ref()) else {
             return Ok(None);
         };
@@ -228,6 +244,8 @@ impl ImageStart {
                 folders: ImageFolders {
                     working: Path::new("/").join(&config.process.working_dir),
                     volumes: Volume::place_all(root.as_path(), rules)?,
+                    holds_further: !hosts.is_empty(),
+                    hosts,
                 },
                 root: root.clone(),
                 records_volumes,
@@ -244,14 +262,15 @@ impl ImageStart {
         time: Option<SystemTime>,
         is_deployed: bool,
     ) -> Result<(), FilesError> {
-        let work = files::work(home);
+        // That of a further image is a link, which the replica has made.
+        let work = files::work(home).canonicalize().map_err(FilesError::at(home))?;
         let record = if self.records_volumes { filled::read(&work) } else { Ok(None) };
         let record = record.map_err(FilesError::at(&work))?;
         // With a record, only a new volume can look like one that a deployment has added.
         let is_deployed = is_deployed || record.is_some();
         let filled = record.clone().unwrap_or_default();
         for volume in &self.folders.volumes {
-            volume.fill(home, &self.root, time, is_deployed, &filled)?;
+            volume.fill(&work, &self.root, time, is_deployed, &filled)?;
         }
         let all = self.folders.volumes.iter().flat_map(Volume::names).cloned().collect();
         if self.records_volumes && record.as_ref() != Some(&all) {

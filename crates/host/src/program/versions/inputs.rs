@@ -1,7 +1,13 @@
-//! What a version needs besides its folder: its root, its variables and its scripts. Versions
+//! What a version needs besides its folder: its roots, its variables and its scripts. Versions
 //! share those.
 
-use super::{ProgramVersions, image::ImageStart};
+use super::{
+    ProgramVersions,
+    image::{
+        ImageStart,
+        further::{FurtherStart, check_ports},
+    },
+};
 use crate::program::{DumpScript, FilesError, Preamble, ProgramPlan};
 use quorate_types::Digest;
 use std::collections::BTreeMap;
@@ -9,12 +15,13 @@ use std::collections::BTreeMap;
 /// What a start takes from them.
 pub(in crate::program) struct PreparedInputs {
     pub(in crate::program) image: Option<ImageStart>,
+    pub(in crate::program) further: Vec<FurtherStart>,
     /// The image's variables, and those that override them.
     pub(in crate::program) variables: BTreeMap<String, String>,
 }
 
 impl ProgramVersions {
-    /// Unpacks the root that a stored command line names, and reads what else it needs.
+    /// Unpacks the roots that a stored command line names, and reads what else it needs.
     pub(in crate::program) fn prepare_inputs(
         &self,
         command: &str,
@@ -22,12 +29,23 @@ impl ProgramVersions {
         let (rules, line) = Preamble::split(command).unwrap_or_default();
         rules.unpacked_root().into_iter().try_for_each(|root| self.roots().unpack(root))?;
         let image = ImageStart::of(self, &rules, line)?;
-        let mut variables = image.as_ref().map(|image| image.variables.clone()).unwrap_or_default();
-        if let Some(hash) = rules.env_file_hash() {
-            variables.extend(self.read_env_file(&hash)?.variables);
+        let further = rules.with.iter().map(|further| FurtherStart::of(self, &rules, further));
+        let mut further = further.collect::<Result<Vec<_>, _>>()?;
+        if let Some(image) = &image {
+            check_ports(
+                image.port,
+                further.iter().map(|start| (&*start.name, start.ports.clone())),
+            )?;
         }
+        let env_file = rules.env_file_hash().map(|hash| self.read_env_file(&hash)).transpose()?;
+        let overriding = env_file.map(|file| file.variables).unwrap_or_default();
+        for start in &mut further {
+            start.image.variables.extend(overriding.clone());
+        }
+        let mut variables = image.as_ref().map(|image| image.variables.clone()).unwrap_or_default();
+        variables.extend(overriding);
         rules.scripts().try_for_each(|hash| self.read_script(&hash).map(drop))?;
-        Ok(PreparedInputs { image, variables })
+        Ok(PreparedInputs { image, further, variables })
     }
 
     /// Returns what a stored version lacks: each option that supplies something, with its hash.
@@ -43,6 +61,9 @@ impl ProgramVersions {
         {
             missing.push(("--env-file", hash));
         }
+        let further =
+            rules.further_ids().filter(|(_name, id)| !self.roots().archive(*id).path.exists());
+        missing.extend(further.map(|(_name, id)| ("--with", id.hash())));
         let scripts = rules.scripts().filter(|hash| !self.has_script(hash));
         missing.extend(scripts.map(|hash| ("--dump", hash)));
         missing
@@ -56,9 +77,7 @@ impl ProgramVersions {
     /// Copies what a stored version lacks from another store, as far as that has it.
     pub(super) fn copy_inputs(&self, source: &Self, version: &Digest) -> Result<(), FilesError> {
         let rules = self.rules_of(version).unwrap_or_default();
-        if let Some(root) = rules.root_id()
-            && source.roots().archive(root).path.exists()
-        {
+        for root in rules.root_ids().filter(|root| source.roots().archive(*root).path.exists()) {
             self.roots().add(root, &source.roots().archive(root).path)?;
         }
         for hash in rules.scripts().filter(|hash| source.has_script(hash)) {
@@ -82,6 +101,12 @@ impl ProgramVersions {
             && archive.exists()
         {
             self.roots().add(root, archive)?;
+        }
+        for (name, id) in rules.further_ids() {
+            if let Some(archive) = plan.further.images.get(name).filter(|archive| archive.exists())
+            {
+                self.roots().add(id, archive)?;
+            }
         }
         if rules.scripts().any(|hash| !self.has_script(&hash)) {
             for path in plan.further.scripts.iter().filter(|path| path.exists()) {

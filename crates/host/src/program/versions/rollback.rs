@@ -68,8 +68,9 @@ impl ProgramVersions {
         let has_image = rules.image.is_some();
         let has_same_root = rules.root == other_rules.root;
         let user_of = |rules: &Preamble| rules.image.as_ref().and_then(|image| image.user.clone());
-        let has_same_settings =
-            rules.env_file == other_rules.env_file && user_of(&rules) == user_of(&other_rules);
+        let has_same_settings = rules.env_file == other_rules.env_file
+            && rules.with == other_rules.with
+            && user_of(&rules) == user_of(&other_rules);
         let has_same_inputs = match parts {
             Parts::Code => has_same_root || !has_image,
             Parts::CodeAndInputs => has_same_root && has_same_settings,

@@ -214,4 +214,16 @@ impl Preamble {
     pub fn root_id(&self) -> Option<RootId> {
         self.root_hash().map(if self.image.is_some() { RootId::Image } else { RootId::Flat })
     }
+
+    /// Returns the IDs of the version's further images, each with its name.
+    pub fn further_ids(&self) -> impl Iterator<Item = (&str, RootId)> {
+        self.with
+            .iter()
+            .filter_map(|image| Some((&*image.name, RootId::Image(parse_digest(&image.id)?))))
+    }
+
+    /// Returns the names of all its roots.
+    pub(crate) fn root_ids(&self) -> impl Iterator<Item = RootId> {
+        self.root_id().into_iter().chain(self.further_ids().map(|(_name, id)| id))
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
 use crate::program::{
-    DumpRules, FilesError, ImageRules, Mechanism, Preamble, rules::edition::Behaviour,
+    DumpRules, FilesError, FurtherImage, ImageRules, Mechanism, Preamble, rules::edition::Behaviour,
 };
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
@@ -100,6 +100,7 @@ impl Preamble {
         let base = if has_folder { Self { edition, ..Self::NEWEST } } else { Self::default() };
         let last = earlier.last().cloned().unwrap_or_default();
         let image = next_image(&asked, &last).map_err(io::Error::other)?;
+        let (with, dump) = next_databases(&asked, &last).map_err(io::Error::other)?;
         let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
         let inherited_ports =
             if mechanisms.contains(&Mechanism::Trace) { last.own_ports } else { None };
@@ -108,19 +109,22 @@ impl Preamble {
         let root = asked.root.or(last.root).filter(|root| root != Self::NONE);
         let env_file = asked.env_file.or(last.env_file).filter(|hash| hash != Self::NONE);
         let again = last.again;
-        let dump = DumpRules::inherit(asked.dump, last.dump);
         let base = Self { checkpoint_entries, root, image, env_file, volatile, ..base };
-        let rules = Self { dump, again, ..base }
+        let rules = Self { with, dump, again, ..base }
             .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
             .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
-        rules.check().map_err(io::Error::other).and(Ok(rules))
+        rules.check().map_err(FilesError::Options).map_err(io::Error::other).and(Ok(rules))
     }
 }
 
 /// Returns what a deployment adds to its image, if it has one.
 fn next_image(asked: &Preamble, last: &Preamble) -> Result<Option<ImageRules>, FilesError> {
     let rules = match asked.image.clone() {
-        Some(rules) => rules.inheriting(last.image.as_ref()).map(Some),
+        Some(rules) => {
+            // An application may keep everything in its database.
+            let none = (!asked.with.is_empty()).then(ImageRules::default);
+            rules.inheriting(last.image.as_ref().or(none.as_ref())).map(Some)
+        }
         None if last.image.is_some() && asked.root.is_none() => {
             Err("an image runs; pass --image again, or end it with --root FILE or --root none"
                 .into())
@@ -128,6 +132,20 @@ fn next_image(asked: &Preamble, last: &Preamble) -> Result<Option<ImageRules>, F
         None => Ok(None),
     };
     rules.map_err(FilesError::Options)
+}
+
+/// Returns a deployment's further images, and the scripts. An image takes its script with it.
+fn next_databases(
+    asked: &Preamble,
+    last: &Preamble,
+) -> Result<(Vec<FurtherImage>, Option<DumpRules>), FilesError> {
+    let with = FurtherImage::inherit(&asked.with, &last.with).map_err(FilesError::Options)?;
+    let mut inherited = last.dump.clone();
+    if let Some(DumpRules { scripts, .. }) = &mut inherited {
+        let stays = |name: &String| with.iter().any(|image| image.name == *name);
+        scripts.retain(|name, _hash| name == DumpRules::OWN || stays(name));
+    }
+    Ok((with, DumpRules::inherit(asked.dump.clone(), inherited)))
 }
 
 /// Returns the command line with the rules under which these files are a missing version.
@@ -146,7 +164,7 @@ pub(super) fn find_missing(
     // An image is never inherited, but its volumes and its port are.
     for rules in &mut known {
         rules.image = next_image(asked, rules).unwrap_or_default();
-        rules.dump = DumpRules::inherit(asked.dump.clone(), rules.dump.take());
+        (rules.with, rules.dump) = next_databases(asked, rules).unwrap_or_default();
         if asked.image.is_some() {
             rules.root.clone_from(&asked.root);
         }
@@ -166,6 +184,8 @@ pub(super) fn find_missing(
         all = vary(&all, &known, |rules| &mut rules.root);
         all = vary(&all, &known, |rules| &mut rules.image);
         all = vary(&all, &known, |rules| &mut rules.env_file);
+        all.retain(|rules| rules.check().is_ok());
+        all = vary(&all, &known, |rules| &mut rules.with);
         all.retain(|rules| rules.check().is_ok());
         all = vary(&all, &known, |rules| &mut rules.dump);
         all.retain(|rules| rules.check().is_ok());

@@ -83,8 +83,19 @@ fn check_data(dropped: &DroppedFiles, discard: &[String]) -> Result<(), Refusal>
     let stranded = dropped.stranded.outside(discard, NAMED_MAX);
     let shipped = dropped.shipped.outside(discard, NAMED_MAX);
     let in_home = dropped.in_former_home.outside(discard, NAMED_MAX);
-    let refusal = refusal(&stranded, &shipped, &dropped.volumes);
+    let refusal = refusal_of_images(&dropped.of_removed_images.outside(discard, NAMED_MAX))
+        .or_else(|| self::refusal(&stranded, &shipped, &dropped.volumes));
     refusal.or_else(|| refusal_of_home(&in_home, dropped.former_user)).map_or(Ok(()), Err)
+}
+
+fn refusal_of_images(folders: &[&Path]) -> Option<Refusal> {
+    let detail = format!(
+        "this version lacks an image, and would delete its data: {}; keep it under its name, or \
+         give the data up with {}",
+        list(folders),
+        discard_options(folders)
+    );
+    (!folders.is_empty()).then(|| Refusal::new(409, "deploy-drops-data", detail))
 }
 
 fn refusal_of_home(paths: &[&Path], former_user: u32) -> Option<Refusal> {

@@ -8,7 +8,7 @@ use super::{
     folders::{ProgramFolders, Walk, with_suffix},
 };
 use crate::program::{
-    ImageRules, ProgramPlan,
+    FURTHER_FOLDER, ImageRules, ProgramPlan,
     files::{self, ROOTS},
     rules::mechanism::AGREED_HOME,
 };
@@ -98,7 +98,11 @@ impl StrandedFiles {
             let shipped = plan.files.as_ref().and_then(|shipped| length(shipped.join(name)));
             shipped != length(files::work(&plan.home).join(name))
         };
-        let in_work = Walk::new(&plan.home, ROOTS[0], |folder| !is_in_volume(&image, folder));
+        let has_further = !plan.rules().with.is_empty();
+        let is_covered = |folder: &Path| {
+            is_in_volume(&image, folder) || has_further && folder == Path::new(FURTHER_FOLDER)
+        };
+        let in_work = Walk::new(&plan.home, ROOTS[0], |folder| !is_covered(folder));
         let in_work =
             in_work.filter(is_written).map(|name| highest_outside(&image, &name).to_owned());
         let in_home = Walk::new(&plan.home, ROOTS[1], |_folder| true);

@@ -18,7 +18,10 @@ impl PortTable {
     pub(super) fn new(program: &TracedProgram) -> Self {
         let mut spares = program.spare_ports.clone();
         let named = program.own_ports.iter().filter_map(|seen| Some((*seen, spares.pop()?)));
-        let real = named.chain([(program.seen_port, program.port)]).collect();
+        let real = named
+            .chain(program.exposed_ports.clone())
+            .chain([(program.seen_port, program.port)])
+            .collect();
         Self { real, choices_left: spares.len() / 2, chosen: Vec::new(), spares }
     }
 

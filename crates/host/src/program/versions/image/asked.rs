@@ -15,16 +15,22 @@ impl ImageRules {
         for path in named {
             if path.eq_ignore_ascii_case(Preamble::NONE) {
                 volumes.insert(Preamble::NONE.to_owned());
-            } else if path.starts_with('/') && !path.contains(":/") {
-                volumes.insert(plain(path));
             } else {
-                return Err(format!(
-                    "--volume takes a folder inside the image, such as /data, and not {path:?}; \
-                     --files supplies initial data"
-                ));
+                volumes.insert(Self::plain_volume(path)?);
             }
         }
         Ok(Self { port, volumes, user: None })
+    }
+
+    /// Returns the path that a value of `--volume` names.
+    pub fn plain_volume(path: &str) -> Result<String, String> {
+        if path.starts_with('/') && !path.contains(":/") {
+            return Ok(plain(path));
+        }
+        Err(format!(
+            "--volume takes a folder inside the image, such as /data, and not {path:?}; --files \
+             supplies initial data"
+        ))
     }
 }
 

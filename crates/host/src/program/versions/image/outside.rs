@@ -37,6 +37,8 @@ pub(crate) struct OutsideWrites {
 struct Search {
     home: PathBuf,
     root: PathBuf,
+    /// What precedes a folder in `--volume`.
+    prefix: String,
     notices: NoticeBoard,
     /// The time of the first request, by the file system's clock.
     since: Option<(i64, i64)>,
@@ -49,8 +51,17 @@ fn changed_at(file: &Metadata) -> (i64, i64) {
 impl OutsideWrites {
     /// `home` is the program's folder, and `root` has its image's files.
     pub(crate) fn new(home: &Path, root: &Path, notices: NoticeBoard) -> Self {
-        let search = Search { home: home.to_owned(), root: root.to_owned(), notices, since: None };
+        let [home, root] = [home, root].map(Path::to_owned);
+        let search = Search { home, root, prefix: String::new(), notices, since: None };
         Self { search, thread: None }
+    }
+
+    /// Says to which of the program's images the folders belong.
+    pub(crate) fn of_image(mut self, name: &str) -> Self {
+        if !name.is_empty() {
+            self.search.prefix = format!("{name}=");
+        }
+        self
     }
 
     /// Begins to search, unless it has. After an error, the next request tries again.
@@ -81,7 +92,11 @@ impl Drop for OutsideWrites {
 impl Search {
     fn report(&self) {
         for folder in self.changed_folders() {
-            self.notices.post(Notice::WritesOutside(format!("/{}", folder.display())));
+            self.notices.post(Notice::WritesOutside(format!(
+                "{}/{}",
+                self.prefix,
+                folder.display()
+            )));
         }
     }
 

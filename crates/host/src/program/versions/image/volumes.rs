@@ -81,20 +81,19 @@ impl Volume {
     /// Folders that exist stay as they are, and those that were `filled` before get no files.
     pub(super) fn fill(
         &self,
-        home: &Path,
+        work: &Path,
         root: &Path,
         time: Option<SystemTime>,
         is_deployed: bool,
         filled: &BTreeSet<PathBuf>,
     ) -> Result<(), FilesError> {
-        let work = files::work(home);
         let copy = |name: &Path| {
             let initial =
                 root.join(&self.target).join(name.strip_prefix(&self.name).unwrap_or(name));
-            if initial.is_dir() { self.copy_missing(&initial, &work, name) } else { Ok(()) }
+            if initial.is_dir() { self.copy_missing(&initial, work, name) } else { Ok(()) }
         };
         let fill = || {
-            let Some(is_new) = create_folder(&work, &self.name, time)? else {
+            let Some(is_new) = create_folder(work, &self.name, time)? else {
                 let reason = "a volume must be a folder, but its path has a link or a file";
                 return Err(io::Error::other(reason));
             };
@@ -102,13 +101,13 @@ impl Volume {
             let may_be_new = is_deployed && !filled.contains(&self.name);
             // In a container, an inner volume is a mount point, which nobody can delete.
             for name in self.inner.iter().filter(|name| !is_new && filled.contains(*name)) {
-                create_folder(&work, name, time)?;
+                create_folder(work, name, time)?;
             }
-            if is_new || may_be_new && self.only_leads_inside(&work, &self.name)? {
+            if is_new || may_be_new && self.only_leads_inside(work, &self.name)? {
                 copy(&self.name)?;
             }
             for name in &self.inner {
-                if create_folder(&work, name, time)? == Some(true) {
+                if create_folder(work, name, time)? == Some(true) {
                     copy(name)?;
                 }
             }
@@ -167,7 +166,11 @@ impl Volume {
 
 /// Returns whether a folder below `work` was missing, or `None` if its path has a link or a file.
 /// Whatever changes gets `time`.
-fn create_folder(work: &Path, path: &Path, time: Option<SystemTime>) -> io::Result<Option<bool>> {
+pub(super) fn create_folder(
+    work: &Path,
+    path: &Path,
+    time: Option<SystemTime>,
+) -> io::Result<Option<bool>> {
     let (mut folder, mut is_new) = (work.to_owned(), false);
     for name in path {
         let parent = folder.clone();

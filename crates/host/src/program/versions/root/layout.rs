@@ -40,6 +40,12 @@ impl UnpackedRoot {
 }
 
 impl Preamble {
+    /// Returns all of the version's roots, in their layouts.
+    pub(super) fn unpacked_roots(&self) -> impl Iterator<Item = UnpackedRoot> {
+        let further = self.with.iter().map(|image| self.of_further(image, None).unpacked_root());
+        further.chain([self.unpacked_root()]).flatten()
+    }
+
     /// Returns the version's root, in the layout that the version needs.
     pub(crate) fn unpacked_root(&self) -> Option<UnpackedRoot> {
         let layout = if !Behaviour::of(self).has_users {

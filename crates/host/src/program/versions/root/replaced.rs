@@ -3,7 +3,7 @@
 //! A read instance may use a replaced root a little longer. So one switch marks it, and the next
 //! one deletes it. A root that is unpacked for a pending deployment has no mark.
 
-use super::stored::StoredRoots;
+use super::{UnpackedRoot, stored::StoredRoots};
 use crate::{
     program::{files, versions::ProgramVersions},
     text::parse_digest,
@@ -21,9 +21,11 @@ const MARK_EXTENSION: &str = "replaced";
 impl ProgramVersions {
     /// Follows a switch from one version to another, or to the same.
     pub(crate) fn drop_replaced_roots(&self, versions: [&Digest; 2]) {
-        let [old, new] =
-            versions.map(|version| Some(self.rules_of(version)?.unpacked_root()?.name()));
-        if let Err(error) = self.roots().drop_and_mark(old, new) {
+        let [old, new] = versions.map(|version| {
+            let rules = self.rules_of(version).unwrap_or_default();
+            Vec::from_iter(rules.unpacked_roots().map(UnpackedRoot::name))
+        });
+        if let Err(error) = self.roots().drop_and_mark(&old, &new) {
             info!(%error, "the files of a replaced root stay");
         }
     }
@@ -41,15 +43,13 @@ impl StoredRoots<'_> {
         let _ = fs::remove_file(self.replaced_mark(root));
     }
 
-    fn drop_and_mark(&self, old: Option<Digest>, new: Option<Digest>) -> io::Result<()> {
+    fn drop_and_mark(&self, old: &[Digest], new: &[Digest]) -> io::Result<()> {
         let _alone = locked(&DELETING);
-        for root in self.marked_roots().filter(|root| ![old, new].contains(&Some(*root))) {
+        for root in self.marked_roots().filter(|root| !old.contains(root) && !new.contains(root)) {
             self.drop_files(&root)?;
         }
-        match old {
-            Some(root) if old != new => fs::write(self.replaced_mark(&root), ""),
-            _ => Ok(()),
-        }
+        let mut replaced = old.iter().filter(|root| !new.contains(root));
+        replaced.try_for_each(|root| fs::write(self.replaced_mark(root), ""))
     }
 
     fn marked_roots(&self) -> impl Iterator<Item = Digest> {

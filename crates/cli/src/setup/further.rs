@@ -1,0 +1,99 @@
+//! The options that name the images beside a program's own.
+
+use super::dumps::split_name;
+use quorate_config::init::FurtherSpec;
+use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules, Preamble};
+use std::{collections::BTreeMap, path::Path};
+
+/// What `--with`, `--with-run` and `--volume NAME=` ask for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AskedImages {
+    pub(crate) rules: Vec<FurtherImage>,
+    /// Those that `--with` names.
+    pub(crate) images: BTreeMap<String, Image>,
+}
+
+/// Splits `NAME=VALUE`, which must have its name.
+fn split<'a>(option: &str, text: &'a str) -> Result<(String, &'a str), FilesError> {
+    let (name, value) = split_name(text);
+    if name.is_empty() {
+        return Err(FilesError::Options(format!("{option} needs a name first, as in db=..")));
+    }
+    FurtherImage::check_name(&name).map_err(FilesError::Options)?;
+    Ok((name, value))
+}
+
+/// Whether a value of `--volume` is for a further image.
+pub(super) fn is_named(volume: &str) -> bool {
+    !split_name(volume).0.is_empty()
+}
+
+impl AskedImages {
+    pub(super) fn read(
+        with: &[String],
+        runs: &[String],
+        volumes: &[String],
+    ) -> Result<Self, FilesError> {
+        let mut asked = Self::default();
+        for text in with {
+            let (name, path) = split("--with", text)?;
+            let rules = FurtherImage::named_in(&mut asked.rules, &name);
+            if !rules.id.is_empty() {
+                return Err(FilesError::Options(format!("--with names {name:?} twice")));
+            }
+            if path.eq_ignore_ascii_case(Preamble::NONE) {
+                rules.id = Preamble::NONE.to_owned();
+                continue;
+            }
+            let image = Image::read(Path::new(path))?;
+            rules.id = image.archive.id.hash().to_string();
+            rules.volumes = image.declared_volumes(&[]);
+            asked.images.insert(name, image);
+        }
+        for text in runs {
+            let (name, run) = split("--with-run", text)?;
+            FurtherImage::named_in(&mut asked.rules, &name).run =
+                Some(FurtherImage::split_run(run)?);
+        }
+        for text in volumes.iter().filter(|volume| is_named(volume)) {
+            let (name, path) = split("--volume", text)?;
+            let path = ImageRules::plain_volume(path).map_err(FilesError::Options)?;
+            FurtherImage::named_in(&mut asked.rules, &name).volumes.insert(path);
+        }
+        Ok(asked)
+    }
+
+    /// Returns the images of a first version.
+    pub(super) fn specs(&self) -> Result<Vec<FurtherSpec>, FilesError> {
+        let all = FurtherImage::inherit(&self.rules, &[]).map_err(FilesError::Options)?;
+        let spec_of = |rules: FurtherImage| {
+            Some(FurtherSpec { image: self.images.get(&rules.name)?.clone(), rules })
+        };
+        Ok(all.into_iter().filter_map(spec_of).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_option_needs_the_name_of_one_image() {
+        for ([with, run, volume], refusal) in [
+            (["postgres.tar", "", ""], "--with needs a name"),
+            (["a.b=none", "", ""], "cannot name an image"),
+            (["db=none DB=none", "", ""], "twice"),
+            (["db=missing.tar", "", ""], "no such file"),
+            (["", "db=postgres", ""], "no image is named \"db\""),
+            (["", "db=a;b", ""], "--with-run"),
+            (["", "", "/a=b bd=/data"], "no image is named \"bd\""),
+            (["", "", "db=data"], "such as /data"),
+        ] {
+            let [with, runs, volumes] = [with, run, volume]
+                .map(|values| Vec::from_iter(values.split_whitespace().map(str::to_owned)));
+            let specs = AskedImages::read(&with, &runs, &volumes).and_then(|asked| asked.specs());
+            let error = specs.unwrap_err().to_string();
+            assert!(error.contains(refusal), "{error}");
+        }
+    }
+}

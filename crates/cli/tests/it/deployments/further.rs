@@ -1,0 +1,90 @@
+//! An application's image runs beside that of its database.
+
+use super::Fixture;
+use crate::running::{gateway, pid, wait_for};
+use quorate_host::program::parent_of;
+use rustix::process::{Signal, getpid, kill_process};
+use std::{fs, iter::successors, thread};
+
+/// Writes `app.tar`, `cache.tar`, and two releases of the database.
+const SAVE: &str = r#"
+    mkdir -p root/bin root/etc root/data saved; tools=$(which sh mv); cp $tools root/bin
+    cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
+    cc -o root/bin/rows counter.c; cc -o root/bin/front front.c; cp root/bin/rows root/bin/cache
+    echo 'hosts: files' >root/etc/nsswitch.conf; echo 0 >root/data/count
+    save() {
+        echo $4 >root/etc/zone; tar -C root -cf saved/layer.tar .
+        echo '{"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids":
+            ["sha256:'$(sha256sum saved/layer.tar | cut -c-64)'"]}, "config": {"WorkingDir": "/data",
+            "Cmd": ["sh", "-c", "'$2'"], "ExposedPorts": {"'$3'/tcp": {}}, "Volumes": {"/data": {}}}}' \
+            >saved/config.json
+        echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' >saved/manifest.json
+        tar -C saved -cf $1.tar .
+    }
+    save app '[ ! -e /quorate/work/quorate/db ] && exec front' 80 0
+    save cache 'exec cache 6379' 6379 0
+    save db-1 'exec rows 5432' 5432 1
+    save db-2 'exec rows 5432' 5432 2"#;
+
+/// Each release adds itself to the count, so that a response shows who has saved and loaded.
+const SCRIPT: &str = "#!/bin/sh -e
+read release </etc/zone; read count <count || true
+if [ $1 = save ]; then release=${release}00; else release=${release}000; fi
+echo $((count + release)) >count
+";
+
+/// Kills the databases of the clusters that this process has started.
+fn kill_databases() {
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    for id in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()) {
+        let mut ancestors = successors(Some(id), |id| parent_of(*id));
+        if fs::read(format!("/proc/{id}/comm")).is_ok_and(|name| name == b"rows\n")
+            && ancestors.any(|ancestor| ancestor == getpid().as_raw_pid())
+        {
+            kill_process(pid(id as u64), Signal::KILL).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    if !fixture.has("trace") || !fixture.has("namespaces") {
+        return;
+    }
+    fixture.user.write("counter.c", include_str!("counter.c"));
+    fixture.user.write("front.c", include_str!("front.c"));
+    fixture.user.write("dump.sh", SCRIPT);
+    fixture.shell(SAVE);
+    let url = gateway(&fixture.ready, 0);
+    let deploy = |options: &str| {
+        let line = format!("deploy --image app.tar {options} {url}");
+        fixture.user.run(&Vec::from_iter(line.split(' ')))
+    };
+    let refusal = deploy("--with db=db-1.tar --with old=db-2.tar").fails(1, "program-options");
+    assert!(refusal.stderr.contains("both have the port 5432"), "{refusal:?}");
+    deploy("--with db=db-1.tar --dump bd=dump.sh").fails(1, "program-options");
+    let first = deploy("--with cache=cache.tar --with db=db-1.tar --unchecked").exits(0);
+    assert!(!first.stdout.contains("untested"), "{first:?}");
+    assert_eq!(fixture.count(0).exits(0).stdout, "1 in 1");
+
+    let waiting = |replica| fixture.data(replica).join("program/work/data/waiting");
+    fixture.wait_until_serving();
+    thread::scope(|scope| {
+        let slow = scope.spawn(|| fixture.user.run(&["curl", "-XPOST", &format!("{url}/slow")]));
+        wait_for("the request to begin", || (0..4).all(|replica| waiting(replica).exists()));
+        kill_databases();
+        (0..4).for_each(|replica| fs::remove_file(waiting(replica)).unwrap());
+        let response = slow.join().unwrap().stdout;
+        assert!(response.contains("copies-silent"), "{response}");
+    });
+    fixture.wait_until_serving();
+    assert_eq!(fixture.count(1).exits(0).stdout, "2 in 1");
+
+    let refusal = deploy("--with db=none").fails(1, "deploy-drops-data");
+    assert!(refusal.stderr.contains("--discard quorate/db"), "{refusal:?}");
+    deploy("--with db=db-2.tar --dump db=dump.sh --with cache=none --discard quorate/cache")
+        .exits(0);
+    assert_eq!(fixture.count(2).exits(0).stdout, "2103 in 2");
+    assert!(!fixture.data(2).join("program/work/quorate/cache").exists());
+}

@@ -1,0 +1,186 @@
+//! Names the images that run beside a version's own. Deployments inherit each of them.
+
+use super::{preamble::Preamble, volumes::ImageRules};
+use crate::text::parse_digest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+pub(super) const PREFIX: &str = "with-";
+
+const IMAGES_MAX: usize = 4;
+const NAME_BYTES_MAX: usize = 32;
+const RUN_BYTES_MAX: usize = 4 << 10;
+
+/// An image that starts before the program, such as its database.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct FurtherImage {
+    /// The host name that leads to it.
+    pub name: String,
+    /// Its ID, in hex. In a request for a version, [`Preamble::NONE`] removes the image, and an
+    /// empty text keeps it.
+    pub id: String,
+    /// The absolute paths of the folders that hold its state.
+    pub volumes: BTreeSet<String>,
+    /// What replaces its `Cmd`. In a request for a version, no words return to that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run: Option<Vec<String>>,
+}
+
+impl FurtherImage {
+    /// Returns the image with this name, which is added if the list lacks it.
+    pub fn named_in<'a>(all: &'a mut Vec<Self>, name: &str) -> &'a mut Self {
+        let position = all.iter().position(|image| image.name == name).unwrap_or(all.len());
+        if position == all.len() {
+            all.push(Self { name: name.to_owned(), ..Self::default() });
+        }
+        &mut all[position]
+    }
+
+    /// Returns the images of a version that follows one with the images `last`. They keep their
+    /// order, unless the request names all of them.
+    pub fn inherit(asked: &[Self], last: &[Self]) -> Result<Vec<Self>, String> {
+        let mut all = last.to_vec();
+        for Self { name, id, volumes, run } in asked.iter().cloned() {
+            let image = Self::named_in(&mut all, &name);
+            if image.id.is_empty() && id.is_empty() {
+                return Err(format!("no image is named {name:?}; add it with --with {name}=FILE"));
+            }
+            if !id.is_empty() {
+                image.id = id;
+            }
+            image.volumes.extend(volumes);
+            image.run = run.or(image.run.take()).filter(|words| !words.is_empty());
+        }
+        all.retain(|image| image.id != Preamble::NONE);
+        let position = |image: &Self| {
+            asked.iter().position(|other| other.name == image.name && !other.id.is_empty())
+        };
+        if all.iter().all(|image| position(image).is_some()) {
+            all.sort_by_key(position);
+        }
+        Ok(all)
+    }
+
+    /// A command may hold a password, so it has no name.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        let values = [&self.id].into_iter().chain(&self.volumes);
+        values.map(|value| format!("{PREFIX}{}={value}", self.name))
+    }
+
+    /// Adds the rule with this name, which lacks its [`PREFIX`].
+    pub(super) fn add_named(all: &mut Vec<Self>, rule: &str) -> Option<()> {
+        let (name, value) = rule.split_once('=')?;
+        let image = Self::named_in(all, &name.to_ascii_lowercase());
+        if value.starts_with('/') {
+            image.volumes.insert(value.to_owned());
+        } else {
+            image.id = value.to_ascii_lowercase();
+        }
+        Some(())
+    }
+
+    /// Returns what a version would add to it, if it were its own image.
+    #[must_use]
+    pub fn rules(&self, port: Option<u16>) -> ImageRules {
+        ImageRules { port, volumes: self.volumes.clone(), user: None }
+    }
+
+    /// Checks that a name can be that of a host and of a folder.
+    pub fn check_name(name: &str) -> Result<(), String> {
+        let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+        if name.len() > NAME_BYTES_MAX
+            || !name.starts_with(|first: char| first.is_ascii_lowercase())
+            || !name.bytes().all(is_plain)
+            || name == "localhost"
+        {
+            return Err(format!(
+                "{name:?} cannot name an image; write NAME=, with a host name such as db"
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_all(all: &[Self]) -> Result<(), String> {
+        let names = BTreeSet::from_iter(all.iter().map(|image| &image.name));
+        if all.len() > IMAGES_MAX || names.len() < all.len() {
+            return Err(format!("--with takes at most {IMAGES_MAX} images, with different names"));
+        }
+        for image in all {
+            Self::check_name(&image.name)?;
+            image.rules(None).check()?;
+            if parse_digest(&image.id).is_none() {
+                return Err("an image is named by 64 hex digits".to_owned());
+            }
+            if image.run.iter().flatten().map(|word| word.len() + 1).sum::<usize>() > RUN_BYTES_MAX
+            {
+                return Err(format!("--with-run takes at most {} KiB", RUN_BYTES_MAX >> 10));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Preamble {
+    /// Returns the rules under which one of the version's further images runs.
+    pub(crate) fn of_further(&self, image: &FurtherImage, port: Option<u16>) -> Self {
+        let root = Some(image.id.clone());
+        Self { root, image: Some(image.rules(port)), with: Vec::new(), dump: None, ..self.clone() }
+    }
+
+    /// Returns the names of the version's further images.
+    #[must_use]
+    pub fn further_names(&self) -> Vec<String> {
+        self.with.iter().map(|image| image.name.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn images(names: &str) -> Vec<FurtherImage> {
+        let names = names.replace("=1", &format!("={}", "1".repeat(64)));
+        let names = Vec::from_iter(names.split_whitespace().map(|name| format!("{PREFIX}{name}")));
+        let rules = Preamble::of_names(&names).unwrap();
+        assert_eq!(Preamble::of_names(&rules.names()).as_ref(), Ok(&rules));
+        rules.with
+    }
+
+    #[test]
+    fn a_deployment_keeps_the_images_and_the_volumes_that_it_does_not_name() {
+        for (asked, expected) in [
+            ("", "db=a db=/Data cache=b"),
+            ("db=c db=/new", "db=c db=/Data db=/new cache=b"),
+            ("cache=/x queue=c", "db=a db=/Data cache=b cache=/x queue=c"),
+            ("cache=b db=a", "cache=b db=a db=/Data"),
+            ("db=none", "cache=b"),
+        ] {
+            let inherited = FurtherImage::inherit(&images(asked), &images("db=a db=/Data cache=b"));
+            assert_eq!(inherited, Ok(images(expected)), "{asked}");
+        }
+        let unknown = FurtherImage::inherit(&images("bd=/x"), &images("db=a")).unwrap_err();
+        assert!(unknown.contains("--with bd=FILE"), "{unknown}");
+    }
+
+    #[test]
+    fn a_command_stays_until_a_deployment_empties_it() {
+        let with_run = |words: &[&str]| {
+            let run = Some(words.iter().map(|word| (*word).to_owned()).collect());
+            vec![FurtherImage { run, ..images("db=a").remove(0) }]
+        };
+        let last = with_run(&["postgres"]);
+        assert_eq!(FurtherImage::inherit(&images("db=a"), &last).as_ref(), Ok(&last));
+        assert_eq!(FurtherImage::inherit(&with_run(&[]), &last), Ok(images("db=a")));
+    }
+
+    #[test]
+    fn only_four_images_with_plain_names_and_volumes_are_taken() {
+        assert_eq!(FurtherImage::check_all(&images("db=1 db=/data my-cache_2=1")), Ok(()));
+        let five = "a=1 b=1 c=1 d=1 e=1";
+        for names in [five, "..=1", "a/b=1", "=1", "127=1", "localhost=1", "db=x", "db=1 db=/../a"]
+        {
+            assert!(FurtherImage::check_all(&images(names)).is_err(), "{names}");
+        }
+    }
+}
