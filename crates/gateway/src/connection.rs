@@ -85,16 +85,33 @@ impl Connection {
     /// Counts a request as in progress. Refuses with 429 or 503 if there are too many.
     pub(crate) fn start_request(self: &Arc<Self>) -> Result<InFlightRequest, Refusal> {
         let permit = self.permit.start_request(&self.limits)?;
+        Ok(InFlightRequest { open: self.keep_open(), permit, wait: None, generation: None })
+    }
+
+    /// Counts a request as in progress, without a limit on their number.
+    pub(crate) fn keep_open(self: &Arc<Self>) -> OpenRequest {
         self.requests_started.fetch_add(1, Relaxed);
         self.requests_open.fetch_add(1, Relaxed);
-        Ok(InFlightRequest { connection: self.clone(), permit, wait: None, generation: None })
+        OpenRequest { connection: self.clone() }
+    }
+}
+
+/// Keeps a connection from counting as idle.
+#[derive(Debug)]
+pub(crate) struct OpenRequest {
+    connection: Arc<Connection>,
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        self.connection.requests_open.fetch_sub(1, Relaxed);
     }
 }
 
 /// Counts a request as in progress until the last byte of its response reaches the socket.
 #[derive(Debug)]
 pub(crate) struct InFlightRequest {
-    connection: Arc<Connection>,
+    open: OpenRequest,
     pub(crate) permit: RequestPermit,
     /// Counts the request instead, from the beginning of its wait on.
     wait: Option<WaitPermit>,
@@ -118,7 +135,7 @@ impl InFlightRequest {
         if poll_fn(|context| Poll::Ready(event.as_mut().poll(context).is_ready())).await {
             return Ok(());
         }
-        let Connection { permit, limits, departure, .. } = &*self.connection;
+        let Connection { permit, limits, departure, .. } = &*self.open.connection;
         let wait = self.wait.insert(permit.start_wait(&mut self.permit, limits));
         tokio::select! {
             biased;
@@ -135,16 +152,15 @@ impl InFlightRequest {
         if body.is_empty() {
             return body;
         }
-        self.generation = Some(self.connection.unsent.add());
+        self.generation = Some(self.open.connection.unsent.add());
         Bytes::from_owner(ResponseBody { body, _request: self })
     }
 }
 
 impl Drop for InFlightRequest {
     fn drop(&mut self) {
-        self.connection.requests_open.fetch_sub(1, Relaxed);
         if let Some(generation) = self.generation {
-            self.connection.unsent.remove(generation);
+            self.open.connection.unsent.remove(generation);
         }
     }
 }

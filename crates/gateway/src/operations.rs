@@ -190,6 +190,8 @@ impl Responder for Operations {
             if let Err(refusal) = connection.pending_refusal.check(request.uri()) {
                 return problem_response(&refusal);
             }
+            // A deployment's rehearsal may take longer than a connection may be idle.
+            let _in_progress = connection.keep_open();
             let Ok(response) = self.0.clone().oneshot(request).await;
             response
         })

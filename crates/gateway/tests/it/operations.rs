@@ -11,6 +11,7 @@ use quorate_types::Refusal;
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 use tokio::net::TcpListener;
 
@@ -18,10 +19,13 @@ use tokio::net::TcpListener;
 struct Node {
     fault: Arc<Mutex<Option<Fault>>>,
     production: bool,
+    /// How long the replica takes to say whether it is ready.
+    delay: Duration,
 }
 
 impl OperationsBackend for Node {
     async fn ready(&self) -> Result<(), Refusal> {
+        tokio::time::sleep(self.delay).await;
         if self.production { Err(codes::NOT_READY.refusal("catching up")) } else { Ok(()) }
     }
 
@@ -79,6 +83,17 @@ async fn the_health_metrics_and_status_pages_are_served() {
     let (_, received) = round_trip(address, &request("GET /readyz", "", "")).await;
     assert_eq!(problem(&received), (503, "not-ready".to_owned()));
     assert!(String::from_utf8_lossy(&received.body).contains("catching up"));
+}
+
+#[tokio::test]
+async fn an_answer_may_take_longer_than_a_connection_may_be_idle() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let limits = Limits { idle_timeout_ms: 100, ..Limits::default() };
+    let node = Node { delay: Duration::from_millis(600), ..Node::default() };
+    tokio::spawn(serve_operations(listener, limits, node, std::future::pending()));
+    let (_, received) = round_trip(address, &request("GET /readyz", "", "")).await;
+    assert_eq!(received.status, 200);
 }
 
 #[tokio::test]
