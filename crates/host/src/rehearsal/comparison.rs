@@ -107,6 +107,8 @@ pub(super) struct Observation {
     pub(super) answers: Vec<Answer>,
     /// The marks in any of its answers.
     pub(super) marks: BTreeSet<Word>,
+    /// The probes whose answer came in a new session, which may show other tokens.
+    pub(super) renewed: BTreeSet<usize>,
     /// For each login after which nothing shows that its user is known, the probes that used it.
     pub(super) failed_logins: Vec<Vec<usize>>,
     /// The probes that were denied, and have no login in the log.

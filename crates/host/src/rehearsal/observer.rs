@@ -11,7 +11,7 @@ use super::{
 };
 use quorate_types::{Index, Request};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Range,
     rc::Rc,
     sync::Arc,
@@ -103,7 +103,7 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
             }
             match self.login_of(probe) {
                 Some(login) if answer.is_denied || login.looks_like_one => {
-                    let entry = login.steps.last().map(|step| step.entry).unwrap_or_default();
+                    let entry = last_entry(&login);
                     by_login.entry(entry).or_insert((login, Vec::new())).1.push(position);
                 }
                 None if answer.is_denied => _ = seen.without_login.insert(position),
@@ -120,6 +120,7 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
                     seen.marks.extend(&answer.marks);
                     if !answer.is_denied {
                         seen.answers[position] = answer;
+                        seen.renewed.insert(position);
                     }
                 }
                 // A failed login may have the status of a good one.
@@ -133,6 +134,30 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
             }
         }
         Ok(())
+    }
+
+    /// Returns what these probes get from the running instance after a new login.
+    pub(super) async fn ask_in_new_sessions(
+        &mut self,
+        expected: &Expectations,
+        positions: &[usize],
+    ) -> Result<BTreeMap<usize, Answer>, Setback> {
+        let mut sessions = BTreeMap::new();
+        let mut answers = BTreeMap::new();
+        for position in positions.iter().copied() {
+            let probe = &expected.all[position].probe;
+            let Some(login) = self.login_of(probe) else { continue };
+            let session = match sessions.entry(last_entry(&login)) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    new.insert(self.repeat(&login, NewCredentials::default()).await?)
+                }
+            };
+            if let Some(credentials) = session {
+                answers.insert(position, self.ask_with(credentials, probe).await?);
+            }
+        }
+        Ok(answers)
     }
 
     /// Returns those of one login's probes whose data a new client can get from the running
@@ -201,4 +226,8 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
     async fn ask_anonymously(&mut self, probe: &Probe) -> Result<Answer, Setback> {
         self.ask_with(&NewCredentials::instead_of(&probe.request), probe).await
     }
+}
+
+fn last_entry(login: &Login) -> Index {
+    login.steps.last().map(|step| step.entry).unwrap_or_default()
 }

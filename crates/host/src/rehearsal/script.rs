@@ -312,6 +312,11 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
                 _ => self.expected.all[*position].answer != empty.answers[*position],
             };
             changed.retain(needs_data);
+            let may_need_session = |position: &usize| !reverted.contains(position);
+            let (mut doubtful, mut changed): (Vec<usize>, Vec<usize>) =
+                changed.into_iter().partition(may_need_session);
+            self.drop_given_after_login(Origin::Saved(Side::Old), &empty, &mut doubtful).await;
+            changed.extend(doubtful);
             self.check_none(&changed)?;
         }
         let note = || Fault::of_marks(&self.expected, &self.observer.marks, &missing).text;
@@ -335,7 +340,36 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         changed.retain(|position| {
             after_reads.answers[*position] != self.expected.all[*position].answer
         });
+        self.drop_given_after_login(Origin::LastState, restarted, &mut changed).await;
         changed
+    }
+
+    /// An answer in a new session may differ only by that session's token. Drops the positions at
+    /// which an instance with all data answers as `seen` did, once the user logs in again there too.
+    async fn drop_given_after_login(
+        &mut self,
+        origin: Origin,
+        seen: &Observation,
+        kept: &mut Vec<usize>,
+    ) {
+        let mut renewed = kept.clone();
+        renewed.retain(|position| seen.renewed.contains(position));
+        if renewed.is_empty() {
+            return;
+        }
+        let with_data = async {
+            self.observer.stage.start(origin).await?;
+            if origin == Origin::LastState {
+                self.observer.stage.replay(Replayed::All).await?;
+            }
+            self.observer.ask_in_new_sessions(&self.expected, &renewed).await
+        };
+        match with_data.await {
+            Ok(answers) => {
+                kept.retain(|position| answers.get(position) != Some(&seen.answers[*position]));
+            }
+            Err(_setback) => kept.retain(|position| !renewed.contains(position)),
+        }
     }
 
     /// Keeps the positions at which an instance from this origin answers as `seen` did.

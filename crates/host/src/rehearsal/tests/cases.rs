@@ -245,6 +245,63 @@ async fn a_lost_session_is_no_loss_but_its_cart_and_its_user_are() {
     assert!(text.ends_with("cannot log in again"), "{text}");
 }
 
+/// Has a fixed user. Its form shows the session's token, and the number of orders if `counts`.
+fn form(shop: &mut Instance, line: &str, footer: &str, counts: bool) -> (u16, String) {
+    if line == "POST /login" {
+        shop.cookie = format!("sid={}", shop.now);
+        *shop.files.at("sessions") += &shop.cookie;
+        return (200, String::new());
+    }
+    if shop.cookie.is_empty() || !shop.files.at("sessions").contains(&shop.cookie) {
+        return (401, String::new());
+    }
+    let orders = shop.files.at("orders");
+    if line == "POST /orders" {
+        orders.push('.');
+        return (201, String::new());
+    }
+    let count = if counts { orders.len() } else { 0 };
+    (200, format!("{} {count} {footer}", shop.cookie))
+}
+
+const FILLING_IN: [&str; 3] = [SIGN_UP[1], "POST /orders", "GET /form"];
+
+#[tokio::test]
+async fn the_token_of_a_session_is_no_data_but_a_number_beside_it_is() {
+    let old: Version = |shop, line, _body| form(shop, line, "v1", false);
+    let new: Version = |shop, line, _body| form(shop, line, "v2", false);
+    pass(Fake::after(old, &FILLING_IN).deploy(new).await);
+
+    let counting: Version = |shop, line, _body| form(shop, line, "v1", true);
+    let text = fault(Fake::after(counting, &FILLING_IN).deploy(new).await).text;
+    assert!(text.contains("answers as if"), "{text}");
+}
+
+#[tokio::test]
+async fn a_token_that_changes_with_each_restart_holds_no_checkpoint() {
+    fn forget(shop: &mut Instance, names: &[&'static str]) {
+        if shop.memory.at("started").is_empty() {
+            shop.memory.at("started").push('.');
+            names.iter().for_each(|name| shop.files.at(name).clear());
+        }
+    }
+    let without_sessions: Version = |shop, line, _body| {
+        forget(shop, &["sessions"]);
+        form(shop, line, "", true)
+    };
+    pass(Fake::after(without_sessions, &FILLING_IN).checkpoint().await);
+    let without_tokens: Version = |shop, line, _body| {
+        forget(shop, &["sessions"]);
+        form(shop, line, "", false)
+    };
+    pass(Fake::after(without_tokens, &FILLING_IN).checkpoint().await);
+    let without_orders: Version = |shop, line, _body| {
+        forget(shop, &["sessions", "orders"]);
+        form(shop, line, "", true)
+    };
+    fault(Fake::after(without_orders, &FILLING_IN).checkpoint().await);
+}
+
 #[tokio::test]
 async fn a_login_that_can_never_be_repeated_leaves_its_probes_out() {
     let lines = [&SIGN_UP[..1], &ORDERS].concat();
