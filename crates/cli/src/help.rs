@@ -192,7 +192,7 @@ mod tests {
         let options = lines.filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
         assert_eq!(
             Vec::from_iter(options),
-            ["image", "run", "files", "env-file", "dir", "port", "output"]
+            ["image", "with", "run", "files", "env-file", "dir", "port", "output"]
         );
     }
 }

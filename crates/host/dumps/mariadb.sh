@@ -34,7 +34,8 @@ ask() {
 start() {
   mariadbd $user --datadir="$data" "$socket" --pid-file="$temporary/pid" --skip-networking \
     --skip-grant-tables --skip-log-bin --skip-slave-start --max-allowed-packet=1G \
-    --max-statement-time=0 --innodb-flush-log-at-trx-commit=0 --innodb-doublewrite=0 \
+    --ignore-db-dirs=quorate-dump --max-statement-time=0 \
+    --innodb-flush-log-at-trx-commit=0 --innodb-doublewrite=0 \
     --innodb-buffer-pool-load-at-startup=0 --innodb-buffer-pool-dump-at-shutdown=0 >log 2>&1 &
   server=$!
   until [ -S socket ] && ask -e 'do 1' 2>/dev/null; do
@@ -46,14 +47,15 @@ stop() { kill $server; wait $server; }
 
 # Runs the statements that a query returns. `@table` in it is the quoted name of a table.
 run_each() {
-  name="concat('\`', replace(table_schema, '\`', '\`\`'), '\`.\`', replace(table_name, '\`', '\`\`'), '\`')"
+  name="concat('\`', replace(table_schema, '\`', '\`\`'), '\`.\`',
+    replace(table_name, '\`', '\`\`'), '\`')"
   ask -e "select ${1%%@table*} $name ${1#*@table} order by 1" >statements
   ask <statements
 }
 
 count_rows() {
-  run_each "concat('select ', quote(concat(table_schema, '.', table_name)), ', count(*) from ', @table,
-    if(table_type = 'BASE TABLE', ';', ' for system_time all;')) collate utf8mb3_bin
+  run_each "concat('select ', quote(concat(table_schema, '.', table_name)), ', count(*) from ',
+    @table, if(table_type = 'BASE TABLE', ';', ' for system_time all;')) collate utf8mb3_bin
     from information_schema.tables
     where table_type in ('BASE TABLE', 'SYSTEM VERSIONED') and table_schema not in ($SYSTEM)"
 }
@@ -71,15 +73,19 @@ check_floats() {
 remove_owned() {
   cd "$data"
   for folder in */; do
-    [ -f "$folder/db.opt" ] || [ -n "$(find "./$folder" -name '*.frm')" ] || continue
+    [ -f "$folder/db.opt" ] || [ -n "$(find "./$folder" -maxdepth 1 -name '*.frm')" ] || continue
     for kind in frm ibd opt par TRG TRN MYD MYI MAD MAI CSV CSM ARZ MRG; do
-      find "./$folder" -type f -name "*.$kind" -exec rm {} +
+      find "./$folder" -maxdepth 1 -type f -name "*.$kind" -exec rm {} +
     done
     rmdir "./$folder" 2>/dev/null || true
   done
-  rm -f ibdata[0-9]* ib_logfile[0-9]* ibtmp[0-9]* ib_buffer_pool undo[0-9][0-9][0-9] \
-    aria_log.[0-9]* aria_log_control ddl_recovery.log ddl_recovery-backup.log multi-master.info \
-    tc.log mysql_upgrade_info mariadb_upgrade_info
+  for stem in ibdata ib_logfile ibtmp undo aria_log.; do
+    for file in "$stem"[0-9]*; do
+      case ${file#"$stem"} in *[!0-9]*) ;; *) rm "$file" ;; esac
+    done
+  done
+  rm -f ib_buffer_pool aria_log_control ddl_recovery.log ddl_recovery-backup.log \
+    multi-master.info tc.log mysql_upgrade_info mariadb_upgrade_info
 }
 
 save() {
@@ -94,6 +100,9 @@ save() {
   mkdir "$dump"
   ask -e 'select version()' >"$dump/version"
   count_rows >"$dump/counts"
+  # The dumper leaves out the rows of this one table.
+  ask -e "set sql_mode = ''; create table mysql.quorate_event like mysql.event;
+    insert into mysql.quorate_event select * from mysql.event"
   set --
   if mariadb-dump --help | grep -q -e --dump-history; then set -- --dump-history; fi
   for table in innodb_table_stats innodb_index_stats transaction_registry gtid_slave_pos; do
@@ -117,6 +126,7 @@ load() {
   start
   # A failure must not print rows into the replica's status.
   ask <"$dump/all.sql" >/dev/null 2>errors || { grep '^ERROR' errors | cut -d : -f 1 >&2; exit 1; }
+  ask -e 'drop table mysql.event; rename table mysql.quorate_event to mysql.event'
   count_rows >counts
   [ "$(cat counts)" = "$(cat "$dump/counts")" ] || fail "the tables have other numbers of rows"
   run_each "concat('analyze table ', @table, ';') from information_schema.tables

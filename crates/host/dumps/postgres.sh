@@ -85,21 +85,21 @@ END
   done <databases
 }
 
-# Sorts each table's rows, by a leading number first. Drops psql's random key, and the statements
-# that would replace the first user.
+# Sorts each table's rows, by a leading number first. Drops the guard that an older psql does not
+# know, and the statements that would replace the first user.
 canonical() {
   LC_ALL=C awk '
     BEGIN { sort = "sort -n"; role = ENVIRON["ROLE"] }
     rows == 1 && $0 == "\\." { rows = 0 }
     rows && $0 == "\\." { if (close(sort)) exit 1; rows = 0 }
     rows { rows = 2; print | sort; next }
-    previous == "" && /^\\(un)?restrict [A-Za-z0-9]+$/ { next }
+    /^\\(un)?restrict QuorateDump$/ { next }
     /^\\connect / { has_connected = 1 }
     !has_connected && ($0 == "DROP ROLE IF EXISTS " role ";" || $0 == "CREATE ROLE " role ";") {
       next
     }
     /^-- Data for Name: .*; Type: TABLE DATA; / { header = NR }
-    { print; previous = $0 }
+    { print }
     header && NR == header + 3 && /^COPY .* FROM stdin;$/ { fflush(); rows = 1 }'
 }
 
@@ -128,8 +128,9 @@ save() {
   count_rows >"$dump/counts"
   ROLE=$(ask -c 'select quote_ident(current_user)')
   export ROLE
-  { pg_dumpall --clean --if-exists || : >failed; } | canonical >"$dump/all.sql"
-  [ ! -e failed ] || fail "pg_dumpall has failed"
+  if pg_dumpall --help | grep -q -e --restrict-key; then set -- --restrict-key=QuorateDump; fi
+  { pg_dumpall --clean --if-exists "$@" && : >whole; } | canonical >"$dump/all.sql"
+  [ -e whole ] || fail "pg_dumpall has failed"
   stop
   for name in $OWNED; do rm -rf "${data:?}/$name"; done
 }

@@ -410,6 +410,7 @@ impl<D: Disk> Restorer<D> {
             self.tracker.discard_state();
             self.metrics.publish_state(InstanceState::Restoring { next: self.tracker.next() });
             let before = program.schedule.version();
+            program.schedule.commit_called_dump(&self.history).await?;
             program.switch(self.layer2.as_ref()).await?;
             if program.schedule.version() == before {
                 info!(

@@ -337,6 +337,8 @@ fn checkpoints_are_fixed_when_a_chain_with_layer_2_is_created() {
         ("copy.checkpoint_entries = 60", code, "is 60 here, but 50 in the chain's policy"),
         ("copy.checkpoint_entries = '-'", code, "is not set here, but 50"),
     ];
+    let dump = format!("copy.agree = ['folder', 'edition-4', 'dump-{}']", "0".repeat(64));
+    assert_refused(&with, load_replica, &[(&dump, "config-value", "neither --dump nor --with")]);
     assert_refused(&with, load_replica, &cases);
     let added = "`copy.checkpoint_entries` is 60 here, but not set";
     assert_refused(&without, load_replica, &[("copy.checkpoint_entries = 60", code, added)]);

@@ -339,6 +339,10 @@ pub(super) fn restore_permissions(path: &Path, required: u32) {
 
 /// Restores the owner's permissions for a folder and all folders below it.
 pub(super) fn restore_folder_permissions(folder: &Path) {
+    // A program may have put a link there.
+    if short(folder).and_then(fs::symlink_metadata).is_ok_and(|found| found.is_symlink()) {
+        return;
+    }
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         restore_permissions(&folder, 0o700);

@@ -205,7 +205,12 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         let seed = sha256(format!("quorate-rehearsal {seed}").as_bytes());
         let call = Call { index, time: self.time, seed, request };
         client.announce(program, &call).await;
-        let error = match client.call_scaled(&call, SLOW_TIMEOUT_FACTOR).await {
+        let result = client.call_scaled(&call, SLOW_TIMEOUT_FACTOR).await;
+        // The program then answers with errors, but this machine may have killed its database.
+        if let Some(error) = program.find_ended_image().await {
+            return Err(doubt(error));
+        }
+        let error = match result {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };

@@ -87,7 +87,8 @@ pub struct CheckpointVoters {
     pub all: Tally,
     /// Those who have voted for a dump.
     pub for_dump: Tally,
-    for_plain: Tally,
+    /// Those who have voted for a plain checkpoint.
+    pub for_plain: Tally,
 }
 
 impl CheckpointVoters {

@@ -152,6 +152,7 @@ impl OwnProgram {
             }
             Err(cause) => {
                 self.schedule.on_failed_start(&cause);
+                self.schedule.return_to_doubted_files().await?;
                 if let Some(start) = self.schedule.start_point()
                     && self.schedule.is_dump_due()
                 {

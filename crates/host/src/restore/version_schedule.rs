@@ -191,12 +191,17 @@ impl VersionSchedule {
         Ok(())
     }
 
+    /// Returns whether the next start begins at raw files again, instead of the dump before them.
+    pub(crate) async fn return_to_doubted_files(&self) -> Result<bool, StateLoss> {
+        let states = self.states.clone();
+        run_blocking(move || states.return_to_doubted_files()).await
+    }
+
     /// Changes the start point of a replay that keeps differing: once from raw files to the last
     /// dump, and back if that gets no further. Returns whether it has.
     pub(crate) async fn try_other_start(&mut self) -> Result<bool, StateLoss> {
         let entry = self.start.as_ref().map(|start| start.next);
-        let states = self.states.clone();
-        if run_blocking(move || states.return_to_doubted_files()).await? {
+        if self.return_to_doubted_files().await? {
             return Ok(true);
         }
         if self.doubted == entry || self.states.kept_entry() != entry {
@@ -402,10 +407,8 @@ impl VersionSchedule {
         has_executed: bool,
         layer2: Option<&Unbatcher>,
     ) -> Result<(), StateLoss> {
-        if has_executed {
-            self.commit_dump().await?;
-        }
-        self.pending = None;
+        // After a dump that is still pending, the log has no call, whatever this instance has seen.
+        let has_executed = self.pending.take().is_none() && has_executed;
         let (Some(start), Some(due)) = (self.start.clone(), self.due.take()) else { return Ok(()) };
         let layer = layer2.zip(due.position).map(|(layer2, position)| layer2.save(position));
         let DueSwitch { time, version, .. } = due;

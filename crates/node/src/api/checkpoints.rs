@@ -90,7 +90,13 @@ impl Voter<'_> {
         let start = self.instance.last_start();
         let mut round = match self.round.take() {
             Some(round) if round.start == start => round,
-            _ => self.begin_round().await,
+            previous => {
+                let mut round = self.begin_round().await;
+                if let Some(previous) = &previous {
+                    round.follow(previous);
+                }
+                round
+            }
         };
         let is_broken = self.instance.is_broken();
         let has_deadline = self.node.config.file().log.erase_after_days.is_some();
@@ -136,7 +142,16 @@ impl Voter<'_> {
             if cause == DumpCause::NewProgram { own + NEW_PROGRAM_PAUSE } else { own }
         });
         let needs_votes = versions.needs_checkpoint_votes(&version);
-        let round = Round { start, needs_votes, tail, plain, dump, split_at: None, probe_at };
+        let round = Round {
+            start,
+            needs_votes,
+            tail,
+            plain,
+            dump,
+            split_at: None,
+            split_time: round::SPLIT_TIME,
+            probe_at,
+        };
         self.instance.votes.publish_hold(round.hold_reason());
         self.instance.votes.publish_erasure(None);
         round
@@ -288,7 +303,11 @@ impl Voter<'_> {
         let committee = self.node.config.committee();
         let Some(since) = round.tail.wanted_by_others(committee) else { return };
         let holds_dump = round.dump.as_ref().is_some_and(|dump| dump.hold.is_some());
-        let is_dump = !holds_dump && round.tail.voters(since, committee).for_dump.has_one_correct();
+        let voters = round.tail.voters(since, committee);
+        let is_dump = !holds_dump && voters.for_dump.has_one_correct();
+        if !is_dump && !voters.for_plain.has_one_correct() {
+            return;
+        }
         let kind = if is_dump { CheckpointKind::Dump } else { CheckpointKind::Plain };
         let is_held = round.plain.hold.as_ref().is_some_and(|hold| hold.applies_after(since));
         let vote = CheckpointVote { replica: self.node.config.me(), since, kind };

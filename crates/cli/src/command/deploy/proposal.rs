@@ -8,11 +8,12 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, RemovedFiles, StagedVersion, UnusedStart};
-use quorate_host::{DEPLOY_MISSING, rehearsal::DiscardedRoutes};
+use quorate_host::{DEPLOY_MISSING, program::FURTHER_FOLDER, rehearsal::DiscardedRoutes};
 use quorate_node::sign_version;
+use std::path::Path;
 
 /// The codes with which a replica says that a version needs a file that it has not got.
-const LACKS_INPUT: [&str; 2] = ["program-env-file", "program-root"];
+const LACKS_INPUT: [&str; 4] = ["program-env-file", "program-root", "program-image", "dump-script"];
 
 /// The replicas that get a version.
 pub(super) struct Proposal<'a> {
@@ -197,7 +198,9 @@ fn print_effects(console: &Console, request: &NewVersion, staged: &StagedVersion
     if removes.count > 0 {
         console.line(removal_text(removes));
     }
-    if request.discard.iter().any(|path| !path.starts_with('/')) {
+    let is_file =
+        |path: &String| !path.starts_with('/') && !Path::new(path).starts_with(FURTHER_FOLDER);
+    if request.discard.iter().any(is_file) {
         console.note(WRITTEN_FILES_STAY);
     }
 }

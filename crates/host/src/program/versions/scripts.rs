@@ -170,6 +170,18 @@ mod tests {
     }
 
     #[test]
+    fn the_built_in_scripts_never_change() {
+        let hashes = [
+            "49200cdd6418d104ec93cf9dacee26e08ceb33b446f4b6451f006a8d86f302e1",
+            "9f684dd2e03c2aa921329ed7b0a8d060bcee5f862e8a4f4eed7653a954d30ed5",
+        ];
+        assert_eq!(
+            Vec::from_iter(DumpScript::built_in().map(|script| script.hash().to_string())),
+            hashes
+        );
+    }
+
+    #[test]
     fn any_text_is_refused_or_has_a_canonical_form_that_stays() {
         let pieces: [&[u8]; 8] =
             [b"#!/bin/sh", b"\r", b"\n", b"\xef\xbb\xbf", b" ", b"a", b"\xff", b"\0"];

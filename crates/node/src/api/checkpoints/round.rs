@@ -7,7 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long the votes for a dump may lack one, before their voters settle for a plain checkpoint.
-const SPLIT_TIME: Duration = Duration::from_secs(120);
+pub(super) const SPLIT_TIME: Duration = Duration::from_secs(120);
+
+/// That time doubles with each split, so that a slow member's vote comes in time at last.
+const SPLIT_TIME_MAX: Duration = Duration::from_secs(3840);
 
 /// The time from one switch to the next.
 pub(super) struct Round {
@@ -20,6 +23,7 @@ pub(super) struct Round {
     pub(super) dump: Option<Track>,
     /// Since when a quorum has voted, without agreeing on a kind.
     pub(super) split_at: Option<Instant>,
+    pub(super) split_time: Duration,
     /// When the replica orders a call, if a dump still lacks one.
     pub(super) probe_at: Option<Instant>,
 }
@@ -51,6 +55,15 @@ impl Round {
         match &mut self.dump {
             Some(dump) if kind == CheckpointKind::Dump => dump,
             _ => &mut self.plain,
+        }
+    }
+
+    /// Waits longer for a split to end if the previous round has ended in one, without a dump.
+    pub(super) fn follow(&mut self, previous: &Self) {
+        let last_dump = |round: &Self| round.dump.as_ref().map(|dump| dump.since);
+        if last_dump(self) == last_dump(previous) {
+            let factor = if previous.split_at.is_some() { 2 } else { 1 };
+            self.split_time = SPLIT_TIME_MAX.min(previous.split_time * factor);
         }
     }
 
@@ -95,14 +108,18 @@ impl Round {
         if self.has_cast(situation.me, CheckpointKind::Plain) {
             return false;
         }
+        let Self { tail, plain, .. } = self;
+        // Votes for a dump do not count here, because an erasure would bring them in every round.
+        let is_due = tail.has_passed(plain.interval, tail.since)
+            || tail.wanted_by_others(situation.committee) == Some(tail.since)
+                && tail.voters(tail.since, situation.committee).for_plain.has_one_correct();
         if self.has_cast(situation.me, CheckpointKind::Dump) {
-            return self.split_at.is_some_and(|began| situation.now >= began + SPLIT_TIME);
+            let has_waited = |began: Instant| situation.now >= began + self.split_time;
+            return is_due && self.split_at.is_some_and(has_waited);
         }
         // With scripts, no plain checkpoint erases. But its hold must be able to end.
-        let helps_erasure = self.dump.is_none() || self.plain.hold.is_some();
-        situation.is_erasure_due && helps_erasure
-            || self.tail.has_passed(self.plain.interval, self.tail.since)
-            || self.tail.wanted_by_others(situation.committee) == Some(self.tail.since)
+        let helps_erasure = self.dump.is_none() || plain.hold.is_some();
+        is_due || situation.is_erasure_due && helps_erasure
     }
 }
 
@@ -125,6 +142,7 @@ mod tests {
             plain: track(SINCE, 10),
             dump: Some(track(Index(1), dump_interval)),
             split_at: None,
+            split_time: SPLIT_TIME,
             probe_at: None,
         }
     }
@@ -147,7 +165,8 @@ mod tests {
             ("c c c c c", 20, Some(Dump)),
             ("c c c c c d0@15", 20, None),
             ("c d3@15", 40, None),
-            ("c d3@15 2@15", 40, Some(Plain)),
+            ("c d3@15 2@15", 40, None),
+            ("c 3@15 2@15", 40, Some(Plain)),
             ("c 0@15 d3@15 d2@15", 40, Some(Dump)),
         ] {
             assert_eq!(round(entries, dump_interval).next_vote(situation()), expected, "{entries}");
@@ -159,7 +178,9 @@ mod tests {
     #[test]
     fn a_held_dump_leaves_plain_checkpoints_but_causes_none() {
         let failed = Verdict::Failed(Fault::of_program(FaultKind::NotStarting, String::new()));
-        for (entries, expected) in [("c", None), ("c c c c c", Some(Plain))] {
+        for (entries, expected) in
+            [("c", None), ("c d1@15 d2@15", None), ("c c c c c", Some(Plain))]
+        {
             let mut round = round(entries, 10);
             round.track(Dump).hold = Hold::after(None, failed.clone(), Index(1));
             let erasing = Situation { is_erasure_due: true, ..situation() };
@@ -170,10 +191,24 @@ mod tests {
 
     #[test]
     fn votes_that_stay_split_end_in_a_plain_checkpoint() {
-        let mut round = round("c d0@15 d1@15 3@15", 10);
         let first = situation();
-        assert_eq!(round.next_vote(first), None);
         let later = Situation { now: first.now + SPLIT_TIME, ..first };
-        assert_eq!(round.next_vote(later), Some(Plain));
+        let mut early = round("c d0@15 d1@15 3@15", 10);
+        assert_eq!((early.next_vote(first), early.next_vote(later)), (None, None));
+
+        let entries = "c c c c c d0@15 d1@15 3@15";
+        let mut split = round(entries, 10);
+        assert_eq!((split.next_vote(first), split.next_vote(later)), (None, Some(Plain)));
+
+        let mut next = round(entries, 10);
+        next.follow(&split);
+        assert_eq!((next.next_vote(first), next.next_vote(later)), (None, None));
+        let twice = Situation { now: later.now + SPLIT_TIME, ..first };
+        assert_eq!(next.next_vote(twice), Some(Plain));
+
+        let mut after_dump = round(entries, 10);
+        after_dump.track(Dump).since = SINCE;
+        after_dump.follow(&next);
+        assert_eq!(after_dump.split_time, SPLIT_TIME);
     }
 }

@@ -177,6 +177,13 @@ mod tests {
     }
 
     #[test]
+    fn the_refusal_of_a_removed_image_names_its_folder() {
+        assert_eq!(refusal_of_images(&[]), None);
+        let detail = refusal_of_images(&[Path::new("quorate/db")]).unwrap().detail;
+        assert!(detail.ends_with("--discard quorate/db"), "{detail}");
+    }
+
+    #[test]
     fn the_refusal_of_another_home_names_the_user_that_keeps_it() {
         assert_eq!(refusal_of_home(&[], 1000), None);
         let detail = refusal_of_home(&[Path::new("~/.shop")], 1000).unwrap().detail;

@@ -14,6 +14,7 @@ use crate::program::{
     FilesError, FurtherImage, Image, Preamble, RootId, files, parse_digest,
     versions::ProgramVersions,
 };
+use quorate_types::Digest;
 use std::{
     collections::BTreeMap,
     fs::{self, File, Permissions},
@@ -47,10 +48,13 @@ impl FurtherStart {
         further: &FurtherImage,
     ) -> Result<Self, FilesError> {
         let name = further.name.clone();
-        let missing =
-            || FilesError::Options(format!("the image {name:?} is missing; pass it with --with"));
-        let id = parse_digest(&further.id).ok_or_else(missing)?;
-        if !store.roots().archive(RootId::Image(id)).path.exists() {
+        let id = parse_digest(&further.id).unwrap_or(Digest::ZERO);
+        let archive = store.roots().archive(RootId::Image(id)).path;
+        let missing = || FilesError::Image {
+            path: archive.clone(),
+            reason: format!("it is missing; pass it with --with {name}=FILE"),
+        };
+        if !archive.exists() {
             return Err(missing());
         }
         let config = store.roots().image_config(id)?;
@@ -137,6 +141,7 @@ pub(crate) fn remove_others(
     if !is_marked(&folder) {
         return Ok(());
     }
+    files::restore_permissions(&folder, 0o700);
     let remove = |path: &Path| {
         fs::remove_file(path).or_else(|_| files::remove_written(path))?;
         time.zip(path.parent()).map_or(Ok(()), |(time, parent)| files::set_time(parent, time))

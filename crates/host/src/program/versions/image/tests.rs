@@ -48,7 +48,9 @@ fn a_start_follows_the_configuration() {
     assert_eq!(json!(start.variables), json!({ "A": "b=c", "HOME": "/home/app" }));
     let volumes = [["Logs", "Logs"], ["data", "srv/shop/data"]]
         .map(|[name, target]| json!({ "name": name, "target": target }));
-    assert_eq!(json!(start.folders), json!({ "working": "/srv", "volumes": volumes }));
+    let folders =
+        json!({ "working": "/srv", "volumes": volumes, "holds_further": false, "hosts": [] });
+    assert_eq!(json!(start.folders), folders);
 }
 
 #[test]
