@@ -83,7 +83,8 @@ stage_documentation() {
 }
 
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
-TYPED_PYTHON="bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/wan
+TYPED_PYTHON="bench/dumps.py bench/programs/database.py
+    bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life .ci/guide
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
