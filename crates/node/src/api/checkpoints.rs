@@ -252,6 +252,7 @@ impl Voter<'_> {
             return;
         }
         if had_hold || !(round.track(kind).is_cleared || is_exempt) {
+            info!(?kind, "a rehearsal begins");
             let verdict = self.rehearse(round, kind).await;
             let took = began.elapsed();
             let Some(verdict) = verdict else {

@@ -198,7 +198,7 @@ impl Pruner {
             ));
         }
         let reason = "requests are past `log.erase_after_days`, but the program has no later \
-                      checkpoint; a quorum takes one with \
+                      checkpoint; unless members are voting for one, a quorum takes it with \
                       `quorate deploy --again --config FILE`";
         overdue.lacks_checkpoint.then(|| reason.to_owned())
     }

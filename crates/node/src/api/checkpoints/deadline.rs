@@ -36,9 +36,10 @@ impl Deadline {
     /// Returns a warning, unless votes may still bring the checkpoint in good time.
     pub(super) fn warning(self, prospect: Prospect, now: UnixMillis) -> Option<String> {
         let (quarters, cause) = match prospect {
-            Prospect::Voted => {
-                (3, "too few members vote for one; they need `erase_after_days` too")
-            }
+            Prospect::Voted => (
+                3,
+                "too few members have voted yet; they still rehearse, or lack `erase_after_days`",
+            ),
             Prospect::Held => (2, "this replica holds it back; see `checkpoint-held`"),
             Prospect::NeedsOperators => {
                 (2, "a quorum takes one with `quorate deploy --again`; edition 4 needs no command")
