@@ -582,7 +582,12 @@ pub(crate) fn config_file(
 fn limits(plan: &ClusterPlan) -> Limits {
     let (defaults, call_ms) =
         (Limits::default(), plan.program.as_ref().and_then(|it| it.call_timeout_ms));
-    let needed_ms = call_ms.unwrap_or_default().saturating_add(ORDERING_MARGIN_MS);
+    let mut program_ms = call_ms.unwrap_or_default();
+    if plan.program.as_ref().is_some_and(|program| program.rules().has(Mechanism::Settle)) {
+        let call_ms = call_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS);
+        program_ms = call_ms.saturating_mul(u64::from(quorate_host::program::SETTLE_FACTOR) + 1);
+    }
+    let needed_ms = program_ms.saturating_add(ORDERING_MARGIN_MS);
     let certify_timeout_ms =
         needed_ms.clamp(defaults.certify_timeout_ms, config::CERTIFY_TIMEOUT_MS_MAX);
     Limits { certify_timeout_ms, ..defaults }

@@ -59,7 +59,7 @@ pub use rules::preamble::{Preamble, PreambleError};
 pub use rules::{
     dumps::DumpRules, further::FurtherImage, mechanism::Mechanism, volumes::ImageRules,
 };
-pub use running::{Program, output::ProgramOutput};
+pub use running::{Program, SETTLE_FACTOR, output::ProgramOutput};
 pub use sandbox::guard::{GUARD_COMMAND, guarded_command, run_program};
 pub use sandbox::{KernelFeatures, POSTGRES_SOCKETS, port_range};
 pub use system::SystemChanges;

@@ -369,6 +369,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          orphans follow once it has ended. If it neither ends nor passes the signal on, the others \
          get SIGTERM after half of `save_timeout_ms`. In an image, a process that holds no data is \
          killed 3 s after the last one that does. Nothing is lost, but clients wait meanwhile.";
+    "program-never-idle":
+        "Under the mechanism `settle`, a request waits until all of the program's threads sleep, \
+         for at most three times `copy.call_timeout_ms`. One such wait was in vain. Requests do \
+         not wait again until the program has rested, so its background work can make instances \
+         differ meanwhile. Split a long job, stop a thread that spins, or raise that timeout.";
     "program-go-unedited":
         "The mechanism `go` edits only executables of Go 1.22 to 1.26 whose runtime has the usual \
          machine code. Another one runs unchanged, so the order of its maps differs between \

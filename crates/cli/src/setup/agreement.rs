@@ -14,6 +14,7 @@ const BODY_RULES: &str = "--replace-text or --replace-json";
 pub(crate) struct AgreementArguments {
     /// How instances get equal surroundings. `trace`: time, randomness, the port and file
     /// attributes, in any language. `namespaces`: process ids, paths and the host name.
+    /// `settle`: a request waits for the last one's background work.
     /// `java`: Java's generators and sets. `go`: Go's expiry checks and maps.
     /// `fixed-addresses`: memory addresses, which makes exploits easier. `offline`: no TCP
     /// connections to other services. Every value includes
@@ -22,7 +23,8 @@ pub(crate) struct AgreementArguments {
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "program")]
     #[arg(ignore_case = true)]
     #[arg(value_parser = [
-        "trace", "namespaces", "java", "go", "fixed-addresses", "offline", "none", "folder",
+        "trace", "namespaces", "settle", "java", "go", "fixed-addresses", "offline", "none",
+        "folder",
     ])]
     agree: Vec<String>,
     /// The edition of the time and randomness that the program gets. Under 0, Python and Node

@@ -176,6 +176,7 @@ impl ServiceInstance {
     /// Tells the program behind this client that a call follows, and adopts its version's rules.
     pub async fn announce(&mut self, program: &mut Program, call: &Call) {
         self.version = program.response_rules();
+        program.set_call_timeout(self.rules.call_timeout);
         program.begin_request(call.time, call.seed).await;
     }
 

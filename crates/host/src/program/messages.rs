@@ -30,6 +30,8 @@ pub(crate) struct TracedProgram {
     /// Whether it is the instance of a rehearsal.
     pub(crate) is_sealed: bool,
     pub(crate) edits_go: bool,
+    /// Whether the kernel must hold no work of the program while all its threads sleep.
+    pub(crate) settles: bool,
     pub(crate) clock_file: Option<PathBuf>,
     /// Where to report the machine's files that it uses.
     pub(crate) opened: Option<PathBuf>,

@@ -34,6 +34,10 @@ const SERVER_CRASHED: &str = "was a server, and has crashed, but the program wen
 const KILLED_AT_STOP: &str = "got SIGKILL from the program during a stop, so it may not have \
     saved; give it more time there";
 
+const NEVER_IDLE: &str = "the program was still busy three call timeouts after a response, so \
+    requests did not wait for it, and instances may differ; split that job, stop the thread that \
+    spins, or raise `copy.call_timeout_ms`";
+
 const STOPS_SLOWLY: &str = "program-stops-slowly";
 const ABANDONED: &str = "did not end at a stop; it had no file of the state open, so it was killed \
     after 3 s, for which clients waited";
@@ -64,6 +68,8 @@ pub enum Notice {
     StopNotPassedOn,
     /// A sealed program has tried a name server, or one of the machine's sockets.
     SealedOut,
+    /// The mechanism `settle` has given up a wait.
+    NeverIdle,
 }
 
 impl fmt::Display for Notice {
@@ -80,6 +86,7 @@ impl fmt::Display for Notice {
             Self::Abandoned(name) => write!(f, "{MARK}abandoned {}", serde_json::json!(name)),
             Self::StopNotPassedOn => write!(f, "{MARK}stop unpassed"),
             Self::SealedOut => write!(f, "{MARK}sealed out"),
+            Self::NeverIdle => write!(f, "{MARK}never idle"),
         }
     }
 }
@@ -97,6 +104,7 @@ impl Notice {
             ("abandoned", name) => serde_json::from_str(name).ok().map(Self::Abandoned),
             ("stop", "unpassed") => Some(Self::StopNotPassedOn),
             ("sealed", "out") => Some(Self::SealedOut),
+            ("never", "idle") => Some(Self::NeverIdle),
             _ => None,
         }
     }
@@ -131,6 +139,7 @@ impl Notice {
             }
             Self::Abandoned(ref name) => (STOPS_SLOWLY, format!("{} {ABANDONED}", process(name))),
             Self::StopNotPassedOn => (STOPS_SLOWLY, STOP_NOT_PASSED_ON.to_owned()),
+            Self::NeverIdle => ("program-never-idle", NEVER_IDLE.to_owned()),
             Self::OwnPort(_) | Self::SealedOut => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })

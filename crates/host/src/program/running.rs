@@ -7,6 +7,10 @@ pub(super) mod output;
 mod part;
 mod reachable;
 mod scripts;
+mod settling;
+pub(super) mod threads;
+
+pub use settling::SETTLE_FACTOR;
 
 use super::{
     Author, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,
@@ -24,6 +28,7 @@ use part::{Part, RunningPart};
 use quorate_client::Endpoint;
 use quorate_system::{Child, Restart};
 use quorate_types::{Digest, UnixMillis};
+use settling::Settler;
 use std::{fmt::Display, io, process::Stdio, time::Duration};
 use tokio::{
     process::Command,
@@ -109,6 +114,8 @@ struct RunningProgram {
     response_rules: ResponseRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
+    /// `None` without the mechanism `settle`.
+    settler: Option<Settler>,
 }
 
 impl Program {
@@ -170,6 +177,8 @@ impl Program {
         own.network_of = self.further.first_guard();
         let own = own.start(ports, self.is_worker).await?;
         let relay = self.start_relay(self.further.first_guard().or(own.guard.pid()), port);
+        let guards = self.further.guards().chain(own.guard.pid());
+        let settler = rules.has(Mechanism::Settle).then(|| Settler::of_guards(guards));
         self.running = Some(RunningProgram {
             own,
             relay: relay.map_err(|error| self.plan.start_error(&error))?,
@@ -177,6 +186,7 @@ impl Program {
             is_live: false,
             response_rules,
             file_times,
+            settler,
         });
         self.was_called = false;
         Ok(port)
@@ -229,7 +239,25 @@ impl Program {
         self.begin(time, GuardMessage::BeginReads(seed, time)).await;
     }
 
+    /// Sets the timeout of a call, of which the wait for the running program is a multiple.
+    pub fn set_call_timeout(&mut self, timeout: Duration) {
+        if let Some(settler) = self.running.as_mut().and_then(|running| running.settler.as_mut()) {
+            settler.call_timeout = timeout;
+        }
+    }
+
+    /// Under the mechanism `settle`, waits until the work of the last request has ended.
+    async fn settle(&mut self) {
+        if let Some(settler) = self.running.as_mut().and_then(|running| running.settler.as_mut())
+            && !settler.wait().await
+            && !self.plan.notices.all().contains(&Notice::NeverIdle)
+        {
+            self.plan.notices.post(Notice::NeverIdle);
+        }
+    }
+
     async fn begin(&mut self, time: UnixMillis, message: GuardMessage) {
+        self.settle().await;
         self.was_called = true;
         let Some(running) = &mut self.running else { return };
         if let Some(file_times) = &mut running.file_times {
@@ -323,6 +351,7 @@ impl Program {
         grace: Duration,
     ) -> (Stopped, String) {
         self.set_live(true).await;
+        self.settle().await;
         let Some(running) = &mut self.running else { return (Stopped::Clean, String::new()) };
         running.own.wait_until_idle().await;
         let mut file_times = running.file_times.take();

@@ -428,6 +428,10 @@ impl Tracer {
         if is_ours || !self.is_running {
             return None;
         }
+        // Only `settle` stops here. A wait for asynchronous I/O would look like rest.
+        if call.number == libc::SYS_io_setup {
+            return Some(Action::fail(Errno::NOSYS));
+        }
         (self.clock.handle(call))
             .or_else(|| self.devices.handle(call, &mut self.streams, &mut self.processes.family))
             .or_else(|| self.answer_as_user(call))

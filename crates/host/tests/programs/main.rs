@@ -11,6 +11,7 @@ mod replica;
 mod runtimes;
 mod saves;
 mod sequencer;
+mod settling;
 mod site;
 mod stops;
 mod tokens;
@@ -94,6 +95,8 @@ const TESTS: &[(&str, fn())] = &tests! {
     traced::a_long_listing_is_sorted_as_a_whole_from_edition_4_on
     traced::python_sources_get_agreed_times_from_edition_4_on
     stops::an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it
+    settling::work_after_a_response_gets_the_time_of_its_own_request
+    settling::a_process_that_spins_is_named_and_stops_no_request
     a_daemon_gets_its_signal_after_the_program_has_exited
     replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
     the_layer_goes_on_until_a_missing_version_arrives

@@ -164,6 +164,13 @@ impl Report {
         })
     }
 
+    /// Whether a request may have met the unfinished work of an earlier one.
+    pub(super) fn may_race_with_requests(&self) -> bool {
+        self.has_unexplained()
+            || self.has_other_status()
+            || self.findings.iter().any(|finding| finding.cause == Cause::Pause)
+    }
+
     pub(super) fn may_depend_on_addresses(&self) -> bool {
         let is_timed = |it: &Finding| matches!(it.cause, Cause::Pause | Cause::SlowStart);
         self.has_unexplained() && !self.has_other_status() && !self.findings.iter().any(is_timed)

@@ -16,7 +16,7 @@ use quorate_types::Call;
 use std::{collections::BTreeSet, io::IsTerminal as _, time::Duration};
 
 /// How often the check is repeated with further settings.
-const ATTEMPTS_MAX: usize = 9;
+const ATTEMPTS_MAX: usize = 10;
 
 /// How often a guess that removed all findings has to do so again.
 const CONFIRMATIONS: usize = 2;
@@ -36,6 +36,8 @@ const SLOW_RESTARTS: &str = "warning: the program finishes writes after its resp
 enum Guess {
     /// Some programs listen before they are ready.
     StartWait,
+    /// Some programs go on working after a response.
+    Settle,
     /// Generators may mix addresses into their seeds. This eases exploits, so it comes last.
     FixedAddresses,
 }
@@ -96,7 +98,7 @@ impl Search<'_> {
         settings: Settings,
     ) -> Result<(Attempt, Option<Attempt>), Failure> {
         let (first, mut best) = (self.attempt(settings).await?, None);
-        let mut guesses = vec![Guess::StartWait, Guess::FixedAddresses];
+        let mut guesses = vec![Guess::StartWait, Guess::Settle, Guess::FixedAddresses];
         for _ in 0..ATTEMPTS_MAX {
             let last = best.as_ref().unwrap_or(&first);
             let Some((settings, guess)) = last.next_settings(&mut guesses) else { break };
@@ -176,7 +178,7 @@ impl Search<'_> {
             }
             if report.is_clean() {
                 if checkpoint::is_meaningful(&calls)
-                    && timing.needs_pacing(&launcher, &settings, &expected).await?
+                    && !timing.avoid_pacing(&launcher, &mut settings, &expected).await?
                 {
                     notes.push(SLOW_RESTARTS.to_owned());
                 }
@@ -271,6 +273,9 @@ impl Attempt {
         }
         let made = guesses.iter().position(|guess| match guess {
             Guess::StartWait => report.may_be_early() && next.add_start_wait(&self.seen),
+            Guess::Settle => {
+                report.may_race_with_requests() && next.add_mechanisms(&[Mechanism::Settle].into())
+            }
             Guess::FixedAddresses => {
                 report.may_depend_on_addresses()
                     && next.add_mechanisms(&[Mechanism::FixedAddresses].into())

@@ -73,8 +73,13 @@ impl Settings {
         if new.is_empty() || !present.contains(&Mechanism::Trace) {
             return false;
         }
-        spec.mechanisms = Some(&present | &new);
-        true
+        let before = spec.mechanisms.replace(&present | &new);
+        // An older edition lacks some.
+        let fits = spec.rules().check().is_ok();
+        if !fits {
+            spec.mechanisms = before;
+        }
+        fits
     }
 
     /// Lets the program finish its start after it listens. Returns whether that is new.

@@ -14,6 +14,7 @@ use super::{
     settings::Settings,
 };
 use crate::Failure;
+use quorate_host::program::Mechanism;
 use quorate_host::rehearsal::is_write;
 use quorate_types::{Call, UnixMillis};
 use std::{sync::Arc, time::Duration};
@@ -81,8 +82,28 @@ impl<'a> TimingCheck<'a> {
         })
     }
 
+    /// Adds `settle` if that lets a replay do without the clients' pauses. Returns whether it can.
+    pub(super) async fn avoid_pacing(
+        &self,
+        launcher: &Launcher,
+        settings: &mut Settings,
+        expected: &[CallResult],
+    ) -> Result<bool, Failure> {
+        if !self.needs_pacing(launcher, settings, expected).await? {
+            return Ok(true);
+        }
+        let mut settling = settings.clone();
+        if !settling.add_mechanisms(&[Mechanism::Settle].into())
+            || self.needs_pacing(launcher, &settling, expected).await?
+        {
+            return Ok(false);
+        }
+        *settings = settling;
+        Ok(true)
+    }
+
     /// Whether the responses are only equal with the recorded pauses after writes.
-    pub(super) async fn needs_pacing(
+    async fn needs_pacing(
         &self,
         launcher: &Launcher,
         settings: &Settings,

@@ -2,6 +2,7 @@
 
 import os
 import socket
+import threading
 import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -10,7 +11,17 @@ began, issued = time.monotonic(), []
 for _ in range(int(os.environ.get("LOADING", "0"))):
     time.sleep(0.02)
 was_slow = time.monotonic() - began > 6
+indexed = [0]
+
+
+def index():
+    for _ in range(2_000_000):
+        indexed[0] += 1
+
+
 ROUTES = {
+    "/index": lambda: threading.Thread(target=index).start(),
+    "/indexed": lambda: indexed[0],
     "/issue": lambda: issued.append(time.monotonic()),
     "/expired": lambda: time.monotonic() - issued[-1] > 4,
     "/was-slow": lambda: was_slow,

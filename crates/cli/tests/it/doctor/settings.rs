@@ -37,6 +37,15 @@ fn the_command_has_the_rules_and_ports_and_an_outside_call_is_named() {
 }
 
 #[test]
+fn work_after_a_response_gets_the_mechanism_settle() {
+    if !crate::machine::require(&[Mechanism::Settle]) {
+        return;
+    }
+    let Some(found) = check("", &["/index", "/indexed"].repeat(3), "0") else { return };
+    assert!(found["command"].to_string().contains("--agree trace,settle"), "{found}");
+}
+
+#[test]
 fn what_no_setting_removes_is_reported_with_the_settings_that_helped() {
     let Some(found) = check("", &["/page", "/load"], "0") else { return };
     let (options, findings) =

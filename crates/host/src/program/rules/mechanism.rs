@@ -30,6 +30,8 @@ pub enum Mechanism {
     Java,
     /// The tracer edits Go's runtime in memory, so that expiry checks and the order of maps agree.
     Go,
+    /// A request waits until all threads have finished the last one's work.
+    Settle,
 }
 
 impl Mechanism {
@@ -39,8 +41,15 @@ impl Mechanism {
     /// The mechanisms that edit a language's runtime. They need [`Self::Trace`].
     pub const RUNTIMES: [Self; 2] = [Self::Java, Self::Go];
 
-    const ALL: [Self; 6] =
-        [Self::Trace, Self::Namespaces, Self::FixedAddresses, Self::Offline, Self::Java, Self::Go];
+    const ALL: [Self; 7] = [
+        Self::Trace,
+        Self::Namespaces,
+        Self::FixedAddresses,
+        Self::Offline,
+        Self::Java,
+        Self::Go,
+        Self::Settle,
+    ];
 
     /// Returns the name for `--agree`.
     #[must_use]
@@ -52,6 +61,7 @@ impl Mechanism {
             Self::Offline => "offline",
             Self::Java => "java",
             Self::Go => "go",
+            Self::Settle => "settle",
         }
     }
 
@@ -80,6 +90,7 @@ impl Mechanism {
             Self::Offline => "every instance repeats the program's outside calls",
             Self::Java => "Java's session ids and generators differ between instances",
             Self::Go => "Go's expiry checks and the order of its maps differ between instances",
+            Self::Settle => "work after a response races with the next request",
         }
     }
 
@@ -103,6 +114,7 @@ impl Mechanism {
             }
             Self::FixedAddresses => "allow the system call personality in the container or unit",
             Self::Offline => "use Linux 6.7 or later, with Landlock",
+            Self::Settle => "use a kernel with CONFIG_SCHED_INFO and CONFIG_PROC_CHILDREN",
         }
     }
 }

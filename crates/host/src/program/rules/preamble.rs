@@ -154,6 +154,7 @@ impl Preamble {
         if self.user().is_some_and(|user| user != Self::NONE)
             || self.scripts().next().is_some()
             || !self.with.is_empty()
+            || self.has(Mechanism::Settle)
         {
             return Some(Behaviour::EDITION);
         }
@@ -275,6 +276,11 @@ impl Preamble {
         if self.image.is_some() && (!has_mechanisms || self.edition < 3) {
             return Err("--image needs the mechanisms `trace` and `namespaces`, and edition 3");
         }
+        if self.has(Mechanism::Settle)
+            && (!self.has(Mechanism::Trace) || self.edition < Behaviour::EDITION)
+        {
+            return Err("`settle` needs the mechanism `trace` in --agree, and edition 4");
+        }
         if self.user().is_some() && !Behaviour::of(self).has_users {
             return Err("--user needs edition 4");
         }
@@ -385,6 +391,18 @@ mod tests {
         let truncated = (NAME.len()..stored.len() - 1).map(|end| stored[..end].to_owned());
         for text in truncated.chain([stored.replace("/1", "/2"), stored.replace("folder", "x")]) {
             assert!(Preamble::split(&text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn settle_needs_the_tracer_and_edition_4() {
+        let check = |names: &str| {
+            let names = Vec::from_iter(names.split(' ').map(str::to_owned));
+            Preamble::of_names(&names).unwrap().check()
+        };
+        assert_eq!(check("trace Settle edition-4"), Ok(()));
+        for names in ["settle edition-4", "trace settle edition-3"] {
+            assert!(check(names).unwrap_err().starts_with("`settle` needs"), "{names}");
         }
     }
 

@@ -363,6 +363,7 @@ impl ProgramPlan {
             edition: rules.edition,
             behaviour,
             edits_go: rules.has(Mechanism::Go),
+            settles: rules.has(Mechanism::Settle),
             stop_signal: image.map_or(libc::SIGTERM, |image| image.command.stop_signal),
             state_folders: image.map(|image| image.folders.of_state()).unwrap_or_default(),
             user: image.map(|image| image.user.clone()).unwrap_or_default(),

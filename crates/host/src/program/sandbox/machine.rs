@@ -2,7 +2,8 @@
 
 use super::Probe;
 use crate::program::{
-    FilesError, KernelFeatures, Mechanism, Preamble, ProgramError, files, versions::ProgramVersions,
+    FilesError, KernelFeatures, Mechanism, Preamble, ProgramError, files, running::threads,
+    versions::ProgramVersions,
 };
 use quorate_system::locked;
 use std::{collections::BTreeMap, fs, io, sync::Mutex};
@@ -37,6 +38,7 @@ impl Mechanism {
             (Self::Namespaces, Some(reason)) => return Ok(Some(reason.to_owned())),
             (Self::Namespaces, None) => Probe::EqualNamespaces { maps_user },
             (Self::FixedAddresses, _) => Probe::FixedAddresses,
+            (Self::Settle, _) => return Ok(threads::why_unseen().map(str::to_owned)),
             (Self::Offline, _) if KernelFeatures::get()?.limits_ports() => return Ok(None),
             (Self::Offline, _) => return Ok(Some("Landlock cannot limit ports".to_owned())),
         };

@@ -115,6 +115,9 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     if behaviour.is_process_one {
         rules.insert(libc::SYS_exit_group, Vec::new());
     }
+    if program.settles {
+        rules.insert(libc::SYS_io_setup, Vec::new());
+    }
     if behaviour.has_users {
         add_users(&mut rules)?;
     }

@@ -8,11 +8,11 @@
 //! program's ports. Other UDP sockets stay open, because resolvers bind them too.
 
 mod address;
-mod loopback;
+mod options;
 mod sealed;
 mod table;
 
-pub(super) use loopback::PostponedCall;
+pub(super) use options::PostponedCall;
 
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
     program::{Notice, notices::Notices, preload},
 };
 use address::Address;
+use options::SocketOption;
 use rustix::{
     io::Errno,
     net::{AddressFamily, SocketType, bind, socket},
@@ -66,6 +67,8 @@ pub(super) struct Network {
     dual_stack: BTreeSet<u16>,
     /// The sockets whose call is about to be repeated, and must then run.
     just_tied: Sockets,
+    /// The sockets that have got `TCP_NODELAY`. `None` without the mechanism `settle`.
+    undelayed: Option<Sockets>,
 }
 
 /// The inode numbers of the newest sockets of one kind.
@@ -107,6 +110,7 @@ impl Network {
             on_loopback: Sockets::default(),
             dual_stack: BTreeSet::new(),
             just_tied: Sockets::default(),
+            undelayed: program.settles.then(Sockets::default),
         }
     }
 
@@ -125,12 +129,10 @@ impl Network {
         {
             self.notices.print(Notice::SealedOut);
         }
-        if self.opens_port(call) {
-            if self.just_tied.has(thread, socket) {
-                self.just_tied.set(thread, socket, false);
-            } else if let Some(postponed) = PostponedCall::tie_first(thread) {
-                return Some(Action::Finish(AfterCall::Repeat(Box::new(postponed))));
-            }
+        if let Some(option) = self.missing_option(call)
+            && let Some(postponed) = PostponedCall::set_first(thread, option)
+        {
+            return Some(Action::Finish(AfterCall::Repeat(Box::new(postponed))));
         }
         Some(Action::Finish(match call.number {
             libc::SYS_bind => self.bind(thread, socket, Address::read(thread, at)?)?,
@@ -159,6 +161,27 @@ impl Network {
         }))
     }
 
+    /// Returns an option that the call's socket needs before the call runs.
+    fn missing_option(&mut self, call: &SystemCall) -> Option<SocketOption> {
+        let (thread, [socket, ..]) = (call.thread, call.arguments);
+        // A connection inherits the option from its listener.
+        if matches!(call.number, libc::SYS_listen | libc::SYS_connect)
+            && let Some(undelayed) = &self.undelayed
+            && is_tcp(thread, socket)
+            && !undelayed.has(thread, socket)
+        {
+            return Some(SocketOption::NoDelay);
+        }
+        if !self.opens_port(call) {
+            return None;
+        }
+        if self.just_tied.has(thread, socket) {
+            self.just_tied.set(thread, socket, false);
+            return None;
+        }
+        Some(SocketOption::Loopback)
+    }
+
     /// Whether other machines could send to the call's socket afterwards.
     fn opens_port(&self, call: &SystemCall) -> bool {
         let (thread, [socket, at, ..]) = (call.thread, call.arguments);
@@ -178,7 +201,11 @@ impl Network {
     /// Lets a postponed call run, even if the kernel has refused the option. The replica checks the
     /// sockets after each start.
     pub(super) fn repeat(&mut self, thread: Thread, call: &PostponedCall) -> Option<()> {
-        self.just_tied.set(thread, call.socket(), true);
+        let sockets = match &mut self.undelayed {
+            Some(undelayed) if call.option == SocketOption::NoDelay => undelayed,
+            _ => &mut self.just_tied,
+        };
+        sockets.set(thread, call.socket(), true);
         call.repeat(thread)
     }
 

@@ -1,21 +1,42 @@
-//! Ties a socket to the loopback device, so that no other machine reaches it.
+//! Sets an option on one of the program's sockets.
 //!
-//! Its address stays as it is, because a program can show that in a response. A service unit or a
-//! container forbids taking a copy of the socket, so the program's thread sets the option itself,
-//! and then repeats its own call. Only a privileged process could remove the option again.
+//! A service unit or a container forbids taking a copy of the socket. So the program's thread sets
+//! the option itself, and then repeats its own call.
 
 use super::Thread;
 use crate::listener::LOOPBACK_DEVICE;
 use nix::sys::ptrace;
 
 /// `libc` lacks this option on some targets. Since Linux 5.7, it needs no privilege.
-const SO_BINDTOIFINDEX: u64 = 62;
+const SO_BINDTOIFINDEX: u32 = 62;
 
 /// The length of the instruction `syscall`.
 const INSTRUCTION_BYTES: u64 = 2;
 
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum SocketOption {
+    /// No other machine reaches the socket. Its address stays, because a program can show that in
+    /// a response. Only a privileged process could remove this again.
+    Loopback,
+    /// The kernel holds back no small packets, during which all threads would seem to rest.
+    NoDelay,
+}
+
+impl SocketOption {
+    /// Returns its level, its name and its value.
+    fn arguments(self) -> [u32; 3] {
+        match self {
+            Self::Loopback => [libc::SOL_SOCKET.cast_unsigned(), SO_BINDTOIFINDEX, LOOPBACK_DEVICE],
+            Self::NoDelay => {
+                [libc::IPPROTO_TCP.cast_unsigned(), libc::TCP_NODELAY.cast_unsigned(), 1]
+            }
+        }
+    }
+}
+
 /// A call of the program that waits while its thread calls `setsockopt` instead.
 pub(in crate::program::tracer) struct PostponedCall {
+    pub(super) option: SocketOption,
     registers: libc::user_regs_struct,
     /// The word of the stack that holds the option's value, and what it held before.
     at: u64,
@@ -24,23 +45,24 @@ pub(in crate::program::tracer) struct PostponedCall {
 
 impl PostponedCall {
     /// Replaces the call at whose start the thread has stopped. Its first argument is the socket.
-    pub(super) fn tie_first(thread: Thread) -> Option<Self> {
+    pub(super) fn set_first(thread: Thread, option: SocketOption) -> Option<Self> {
+        let [level, name, value] = option.arguments();
         let registers = ptrace::getregs(thread.0).ok()?;
         // No other thread uses the word below the stack pointer, but its page may not exist yet.
         let (at, word) = [registers.rsp.wrapping_sub(8), registers.rsp]
             .into_iter()
             .find_map(|at| Some((at, thread.read_words(at)?)))?;
-        thread.write_words(at, [LOOPBACK_DEVICE.into()])?;
+        thread.write_words(at, [value.into()])?;
         let injected = libc::user_regs_struct {
             orig_rax: libc::SYS_setsockopt.cast_unsigned(),
-            rsi: libc::SOL_SOCKET.cast_unsigned().into(),
-            rdx: SO_BINDTOIFINDEX,
+            rsi: level.into(),
+            rdx: name.into(),
             r10: at,
-            r8: size_of_val(&LOOPBACK_DEVICE) as u64,
+            r8: size_of_val(&value) as u64,
             ..registers
         };
         ptrace::setregs(thread.0, injected).ok()?;
-        Some(Self { registers, at, word })
+        Some(Self { option, registers, at, word })
     }
 
     pub(super) fn socket(&self) -> u64 {

@@ -1,0 +1,106 @@
+//! The mechanism `settle`: a request waits until the program has finished the last one's work.
+
+use super::threads::Threads;
+use std::time::Duration;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+/// A wait takes at most this many call timeouts.
+pub const SETTLE_FACTOR: u32 = 3;
+
+/// It holds until the first call names the real one.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A pause between two tests is this fraction of the wait so far, within the bounds below.
+const PAUSE_DIVISOR: u32 = 4;
+const PAUSE_MIN: Duration = Duration::from_micros(20);
+const PAUSE_MAX: Duration = Duration::from_millis(10);
+
+/// The runtime's timers cannot wait for less.
+const TIMER_PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// After a wait in vain, only one request in each period waits, and briefly. Without any wait, the
+/// end of each response would hide that a program has recovered.
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
+const RETRY_WAIT: Duration = Duration::from_millis(20);
+
+/// Decides how long the next request may wait.
+#[derive(Debug, Default)]
+struct Patience {
+    /// When the last wait ended, if that was in vain.
+    given_up_at: Option<Instant>,
+}
+
+impl Patience {
+    fn limit(&self, call_timeout: Duration, now: Instant) -> Duration {
+        match self.given_up_at {
+            None => call_timeout * SETTLE_FACTOR,
+            Some(last) if now >= last + RETRY_PERIOD => RETRY_WAIT,
+            Some(_) => Duration::ZERO,
+        }
+    }
+
+    fn record(&mut self, limit: Duration, is_idle: bool, now: Instant) {
+        if is_idle {
+            self.given_up_at = None;
+        } else if !limit.is_zero() {
+            self.given_up_at = Some(now);
+        }
+    }
+}
+
+/// Waits for the threads of one run of a program, and of its further images.
+#[derive(Debug)]
+pub(super) struct Settler {
+    threads: Threads,
+    patience: Patience,
+    pub(super) call_timeout: Duration,
+}
+
+impl Settler {
+    pub(super) fn of_guards(guards: impl Iterator<Item = u32>) -> Self {
+        let threads = Threads::below(guards.map(u32::cast_signed));
+        Self { threads, patience: Patience::default(), call_timeout: CALL_TIMEOUT }
+    }
+
+    /// Returns whether the program is idle.
+    pub(super) async fn wait(&mut self) -> bool {
+        let began = Instant::now();
+        let limit = self.patience.limit(self.call_timeout, began);
+        let mut is_idle = self.threads.are_idle();
+        while !is_idle && began.elapsed() < limit {
+            pause((began.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            is_idle = self.threads.are_idle();
+        }
+        self.patience.record(limit, is_idle, Instant::now());
+        is_idle
+    }
+}
+
+async fn pause(length: Duration) {
+    if length >= TIMER_PAUSE_MIN {
+        return sleep(length).await;
+    }
+    // This fails only while the runtime shuts down.
+    let _ = spawn_blocking(move || std::thread::sleep(length)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_never_rests_delays_one_request_and_is_awaited_again_once_it_does() {
+        let (mut patience, start) = (Patience::default(), Instant::now());
+        let mut wait = |ms, is_idle| {
+            let now = start + Duration::from_millis(ms);
+            let limit = patience.limit(CALL_TIMEOUT, now);
+            patience.record(limit, is_idle, now);
+            limit.as_millis()
+        };
+        let tests = [(0, false), (500, false), (1000, false), (1500, true), (1501, true)];
+        assert_eq!(tests.map(|(ms, is_idle)| wait(ms, is_idle)), [15_000, 0, 20, 0, 15_000]);
+    }
+}

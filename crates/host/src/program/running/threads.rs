@@ -1,0 +1,295 @@
+//! Finds out exactly whether all threads below some processes rest at one moment.
+//!
+//! A single look can miss work that moves between threads. So they rest only if all slept in two
+//! passes, none has run in between, and none has appeared.
+
+use crate::program::descendants::ids_in;
+use rustix::{
+    io::Errno,
+    process::{Resource, getrlimit},
+};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+};
+
+/// For each this many descriptors that a replica may open, the files of one thread stay open.
+const DESCRIPTORS_PER_OPEN_THREAD: u64 = 128;
+
+/// Enough for `stat` and `schedstat`.
+const PAGE_BYTES: usize = 4096;
+
+/// Columns of `stat`, of which 0 is the state.
+const THREADS_COLUMN: usize = 17;
+const START_COLUMN: usize = 19;
+
+#[derive(Clone, Copy)]
+enum Page {
+    Stat,
+    Schedstat,
+    Children,
+}
+
+impl Page {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Stat => "stat",
+            Self::Schedstat => "schedstat",
+            Self::Children => "children",
+        }
+    }
+}
+
+/// What a pass sees of a thread that sleeps.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct Sleep {
+    nanoseconds_run: u64,
+    turns: u64,
+    /// How many threads its process has.
+    threads: usize,
+}
+
+#[derive(Debug)]
+struct Thread {
+    process: i32,
+    id: i32,
+    /// It tells the thread from a later one with its id.
+    start: Option<u64>,
+    /// Its pages, if they stay open.
+    files: Option<[Option<File>; 3]>,
+    /// `None` if it was busy in the last pass, or is new.
+    sleep: Option<Sleep>,
+    /// How it slept when its children were last listed.
+    listed: Option<Sleep>,
+}
+
+impl Thread {
+    fn read(&mut self, page: Page, bytes: &mut Vec<u8>) -> io::Result<()> {
+        let file = match self.files.as_mut().and_then(|files| files[page as usize].take()) {
+            Some(file) => file,
+            None => File::open(format!("/proc/{}/task/{}/{}", self.process, self.id, page.name()))?,
+        };
+        bytes.clear();
+        loop {
+            let start = bytes.len();
+            bytes.resize(start + PAGE_BYTES, 0);
+            let count = file.read_at(&mut bytes[start..], start as u64)?;
+            bytes.truncate(start + count);
+            // Only the list of children can take several reads.
+            if count == 0 || !matches!(page, Page::Children) {
+                break;
+            }
+        }
+        if let Some(files) = &mut self.files {
+            files[page as usize] = Some(file);
+        }
+        Ok(())
+    }
+
+    /// Reads the state first. A thread that wakes after that changes its counters before it sleeps.
+    fn look(&mut self, bytes: &mut Vec<u8>) -> io::Result<Option<Sleep>> {
+        self.read(Page::Stat, bytes)?;
+        let Stat { is_busy, threads, start } = Stat::parse(bytes).ok_or(Errno::SRCH)?;
+        if *self.start.get_or_insert(start) != start {
+            return Err(Errno::SRCH.into());
+        }
+        if is_busy {
+            return Ok(None);
+        }
+        self.read(Page::Schedstat, bytes)?;
+        Ok(counters(bytes).map(|[nanoseconds_run, turns]| Sleep {
+            nanoseconds_run,
+            turns,
+            threads,
+        }))
+    }
+}
+
+#[derive(Debug, Eq, PartialEq)]
+struct Stat {
+    /// Whether it runs (`R`), or waits for a disk (`D`) or for the tracer (`t`).
+    is_busy: bool,
+    threads: usize,
+    start: u64,
+}
+
+impl Stat {
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        // The thread's name is in parentheses, and may contain any byte.
+        let rest = bytes.rsplit(|byte| *byte == b')').next()?;
+        let mut columns = str::from_utf8(rest).ok()?.split_ascii_whitespace();
+        let is_busy = matches!(columns.next()?, "R" | "D" | "t");
+        let threads = columns.nth(THREADS_COLUMN - 1)?.parse().ok()?;
+        let start = columns.nth(START_COLUMN - THREADS_COLUMN - 1)?.parse().ok()?;
+        Some(Self { is_busy, threads, start })
+    }
+}
+
+fn counters(schedstat: &[u8]) -> Option<[u64; 2]> {
+    let mut columns = str::from_utf8(schedstat).ok()?.split_ascii_whitespace();
+    Some([columns.next()?.parse().ok()?, columns.nth(1)?.parse().ok()?])
+}
+
+fn has_exited(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH))
+}
+
+/// The threads of some processes, and of all their descendants.
+#[derive(Debug)]
+pub(super) struct Threads {
+    /// By the ids of their process and their own.
+    known: BTreeMap<(i32, i32), Thread>,
+    open_max: usize,
+    /// Whether a thread has exited since the last listing. Its children have another parent then.
+    has_orphans: bool,
+    bytes: Vec<u8>,
+}
+
+impl Threads {
+    pub(super) fn below(roots: impl IntoIterator<Item = i32>) -> Self {
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let open_max = usize::try_from(descriptors / DESCRIPTORS_PER_OPEN_THREAD).unwrap_or(0);
+        let mut threads =
+            Self { known: BTreeMap::new(), open_max, has_orphans: false, bytes: Vec::new() };
+        for root in roots {
+            threads.add(root, root);
+        }
+        threads
+    }
+
+    /// Returns whether all rest now.
+    pub(super) fn are_idle(&mut self) -> bool {
+        loop {
+            if !self.pass(|_before, now| now.is_some()) {
+                return false;
+            }
+            match self.list() {
+                Ok(true) => {}
+                Ok(false) => return self.pass(|before, now| before == now),
+                Err(_) => return false,
+            }
+        }
+    }
+
+    /// Looks at each thread, until one exits or does not pass the test.
+    fn pass(&mut self, test: impl Fn(Option<Sleep>, Option<Sleep>) -> bool) -> bool {
+        let mut exited = Vec::new();
+        let mut has_passed = true;
+        for (key, thread) in &mut self.known {
+            match thread.look(&mut self.bytes) {
+                Ok(now) => has_passed = test(std::mem::replace(&mut thread.sleep, now), now),
+                Err(error) if has_exited(&error) => exited.push(*key),
+                Err(_) => has_passed = false,
+            }
+            if !has_passed {
+                break;
+            }
+        }
+        for key in &exited {
+            self.known.remove(key);
+            self.has_orphans = true;
+        }
+        has_passed && exited.is_empty()
+    }
+
+    /// Adds new threads and processes. Returns whether there were any.
+    fn list(&mut self) -> io::Result<bool> {
+        let mut missing_threads = BTreeMap::<i32, usize>::new();
+        let mut children = Vec::new();
+        for thread in self.known.values_mut() {
+            let threads = thread.sleep.map_or(0, |sleep| sleep.threads);
+            let missing = missing_threads.entry(thread.process).or_insert(threads);
+            *missing = missing.saturating_sub(1);
+            // A thread gets children by running, except that a first one can adopt orphans.
+            if thread.listed != thread.sleep || thread.id == thread.process || self.has_orphans {
+                thread.read(Page::Children, &mut self.bytes)?;
+                let ids = str::from_utf8(&self.bytes).unwrap_or_default().split_ascii_whitespace();
+                children.extend(ids.filter_map(|id| id.parse::<i32>().ok()));
+            }
+        }
+        self.has_orphans = false;
+        self.known.values_mut().for_each(|thread| thread.listed = thread.sleep);
+        let count = self.known.len();
+        for child in children {
+            self.add(child, child);
+        }
+        for (process, _missing) in missing_threads.into_iter().filter(|entry| entry.1 > 0) {
+            let before = self.known.len();
+            for id in ids_in(&format!("/proc/{process}/task")) {
+                self.add(process, id);
+            }
+            if self.known.len() == before {
+                return Err(io::Error::other("a thread was not listed"));
+            }
+        }
+        Ok(self.known.len() > count)
+    }
+
+    fn add(&mut self, process: i32, id: i32) {
+        let files = (self.known.len() < self.open_max).then(Default::default);
+        if let Entry::Vacant(new) = self.known.entry((process, id)) {
+            new.insert(Thread { process, id, start: None, files, sleep: None, listed: None });
+        }
+    }
+}
+
+/// Returns why this kernel does not show when threads rest, if it does not.
+pub(in crate::program) fn why_unseen() -> Option<&'static str> {
+    let read = |page: Page| std::fs::read(format!("/proc/thread-self/{}", page.name())).ok();
+    let turns = read(Page::Schedstat).and_then(|bytes| counters(&bytes)).map(|[_run, turns]| turns);
+    if turns.unwrap_or(0) == 0 {
+        return Some("the kernel does not count a thread's turns in /proc");
+    }
+    read(Page::Children).is_none().then_some("the kernel does not list a thread's children")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_system::Child;
+    use std::time::Duration;
+    use tokio::{process::Command, time::sleep};
+
+    /// Two threads pass the work back and forth, so one of them sleeps at each look.
+    const RALLY: &str = "
+import os, threading, time
+there, back = os.pipe(), os.pipe()
+def echo():
+    while True: os.write(back[1], os.read(there[0], 1))
+threading.Thread(target=echo).start()
+for _ in range(5000): os.write(there[1], b'.'); os.read(back[0], 1)
+os.mkdir('done'); time.sleep(600)";
+
+    #[tokio::test]
+    async fn rest_comes_only_after_work_in_new_processes_and_between_threads() {
+        if why_unseen().is_some() {
+            return;
+        }
+        let chain = "for i in $(seq 200); do sh -c 'true & wait'; done; mkdir done; exec sleep 600";
+        for (line, open_max) in [(chain, 99), (chain, 0), (r#"python3 -c "$0"; :"#, 99)] {
+            let folder = tempfile::tempdir().unwrap();
+            let mut command = Command::new("sh");
+            command.args(["-c", line, RALLY]).current_dir(&folder);
+            let child = Child::start_guard(&mut command).unwrap();
+            let mut threads = Threads::below(child.pid().map(u32::cast_signed));
+            threads.open_max = open_max;
+            while !threads.are_idle() {
+                sleep(Duration::from_millis(1)).await;
+            }
+            let is_done = folder.path().join("done").exists();
+            child.kill_group();
+            assert!(is_done, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_name_cannot_fake_a_state() {
+        for (name, state, is_busy) in [("a) R", "S", false), ("a) S", "D", true), ("", "t", true)] {
+            let line = format!("7 ({name}) {state}{} 3 0 55 9", " 1".repeat(16));
+            assert_eq!(Stat::parse(line.as_bytes()), Some(Stat { is_busy, threads: 3, start: 55 }));
+        }
+        assert_eq!(counters(b"15 99 2\n"), Some([15, 2]));
+    }
+}
