@@ -114,7 +114,7 @@ impl Mechanism {
             }
             Self::FixedAddresses => "allow the system call personality in the container or unit",
             Self::Offline => "use Linux 6.7 or later, with Landlock",
-            Self::Settle => "use a kernel with CONFIG_SCHED_INFO and CONFIG_PROC_CHILDREN",
+            Self::Settle => "use a kernel with CONFIG_SCHED_INFO, _PROC_CHILDREN and _KALLSYMS",
         }
     }
 }

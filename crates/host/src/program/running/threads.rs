@@ -24,12 +24,14 @@ const PAGE_BYTES: usize = 4096;
 /// Columns of `stat`, of which 0 is the state.
 const THREADS_COLUMN: usize = 17;
 const START_COLUMN: usize = 19;
+const WCHAN_COLUMN: usize = 32;
 
 #[derive(Clone, Copy)]
 enum Page {
     Stat,
     Schedstat,
     Children,
+    Wchan,
 }
 
 impl Page {
@@ -38,6 +40,7 @@ impl Page {
             Self::Stat => "stat",
             Self::Schedstat => "schedstat",
             Self::Children => "children",
+            Self::Wchan => "wchan",
         }
     }
 }
@@ -49,6 +52,7 @@ struct Sleep {
     turns: u64,
     /// How many threads its process has.
     threads: usize,
+    shows_wchan: bool,
 }
 
 #[derive(Debug)]
@@ -58,7 +62,7 @@ struct Thread {
     /// It tells the thread from a later one with its id.
     start: Option<u64>,
     /// Its pages, if they stay open.
-    files: Option<[Option<File>; 3]>,
+    files: Option<[Option<File>; 4]>,
     /// `None` if it was busy in the last pass, or is new.
     sleep: Option<Sleep>,
     /// How it slept when its children were last listed.
@@ -91,7 +95,8 @@ impl Thread {
     /// Reads the state first. A thread that wakes after that changes its counters before it sleeps.
     fn look(&mut self, bytes: &mut Vec<u8>) -> io::Result<Option<Sleep>> {
         self.read(Page::Stat, bytes)?;
-        let Stat { is_busy, threads, start } = Stat::parse(bytes).ok_or(Errno::SRCH)?;
+        let Stat { is_busy, threads, start, shows_wchan } =
+            Stat::parse(bytes).ok_or(Errno::SRCH)?;
         if *self.start.get_or_insert(start) != start {
             return Err(Errno::SRCH.into());
         }
@@ -103,6 +108,7 @@ impl Thread {
             nanoseconds_run,
             turns,
             threads,
+            shows_wchan,
         }))
     }
 }
@@ -113,6 +119,8 @@ struct Stat {
     is_busy: bool,
     threads: usize,
     start: u64,
+    /// Whether its `wchan` says if it has left the processor's queue.
+    shows_wchan: bool,
 }
 
 impl Stat {
@@ -120,10 +128,12 @@ impl Stat {
         // The thread's name is in parentheses, and may contain any byte.
         let rest = bytes.rsplit(|byte| *byte == b')').next()?;
         let mut columns = str::from_utf8(rest).ok()?.split_ascii_whitespace();
-        let is_busy = matches!(columns.next()?, "R" | "D" | "t");
+        let state = columns.next()?;
+        let is_busy = matches!(state, "R" | "D" | "t");
         let threads = columns.nth(THREADS_COLUMN - 1)?.parse().ok()?;
         let start = columns.nth(START_COLUMN - THREADS_COLUMN - 1)?.parse().ok()?;
-        Some(Self { is_busy, threads, start })
+        let shows_wchan = columns.nth(WCHAN_COLUMN - START_COLUMN - 1)? != "0" && state == "S";
+        Some(Self { is_busy, threads, start, shows_wchan })
     }
 }
 
@@ -194,7 +204,7 @@ impl Threads {
         has_passed && exited.is_empty()
     }
 
-    /// Adds new threads and processes. Returns whether there were any.
+    /// Adds new threads and processes. Returns whether there were any. Fails if not all rest.
     fn list(&mut self) -> io::Result<bool> {
         let mut missing_threads = BTreeMap::<i32, usize>::new();
         let mut children = Vec::new();
@@ -202,6 +212,14 @@ impl Threads {
             let threads = thread.sleep.map_or(0, |sleep| sleep.threads);
             let missing = missing_threads.entry(thread.process).or_insert(threads);
             *missing = missing.saturating_sub(1);
+            // The state is `S` before the sleep begins, as while a thread reaps a child.
+            if thread.listed != thread.sleep && thread.sleep.is_some_and(|sleep| sleep.shows_wchan)
+            {
+                thread.read(Page::Wchan, &mut self.bytes)?;
+                if self.bytes == b"0" {
+                    return Err(io::Error::other("a thread still runs"));
+                }
+            }
             // A thread gets children by running, except that a first one can adopt orphans.
             if thread.listed != thread.sleep || thread.id == thread.process || self.has_orphans {
                 thread.read(Page::Children, &mut self.bytes)?;
@@ -241,6 +259,9 @@ pub(in crate::program) fn why_unseen() -> Option<&'static str> {
     let turns = read(Page::Schedstat).and_then(|bytes| counters(&bytes)).map(|[_run, turns]| turns);
     if turns.unwrap_or(0) == 0 {
         return Some("the kernel does not count a thread's turns in /proc");
+    }
+    if read(Page::Wchan).is_none() {
+        return Some("the kernel does not show where a thread sleeps");
     }
     read(Page::Children).is_none().then_some("the kernel does not list a thread's children")
 }
@@ -287,8 +308,9 @@ os.mkdir('done'); time.sleep(600)";
     #[test]
     fn a_name_cannot_fake_a_state() {
         for (name, state, is_busy) in [("a) R", "S", false), ("a) S", "D", true), ("", "t", true)] {
-            let line = format!("7 ({name}) {state}{} 3 0 55 9", " 1".repeat(16));
-            assert_eq!(Stat::parse(line.as_bytes()), Some(Stat { is_busy, threads: 3, start: 55 }));
+            let line = format!("7 ({name}) {state}{0} 3 0 55{0}", " 1".repeat(16));
+            let expected = Stat { is_busy, threads: 3, start: 55, shows_wchan: !is_busy };
+            assert_eq!(Stat::parse(line.as_bytes()), Some(expected));
         }
         assert_eq!(counters(b"15 99 2\n"), Some([15, 2]));
     }
