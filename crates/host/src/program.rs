@@ -43,6 +43,7 @@ pub(crate) mod sandbox;
 pub mod states;
 mod store_folder;
 mod system;
+mod threads;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
 mod tracer;
 pub mod versions;

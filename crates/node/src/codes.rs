@@ -371,7 +371,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          killed 3 s after the last one that does. Nothing is lost, but clients wait meanwhile.";
     "program-never-idle":
         "Under the mechanism `settle`, a request waits until all of the program's threads sleep, \
-         for at most three times `copy.call_timeout_ms`. One such wait was in vain. Requests do \
+         for at most three times `copy.call_timeout_ms`. One such wait timed out. Requests do \
          not wait again until the program has rested, so its background work can make instances \
          differ meanwhile. Split a long job, stop a thread that spins, or raise that timeout.";
     "program-go-unedited":

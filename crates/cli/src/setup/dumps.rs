@@ -11,8 +11,8 @@ type AskedScripts = BTreeMap<String, Option<DumpScript>>;
 #[derive(clap::Args)]
 pub(crate) struct DumpArguments {
     /// For a database, whose files differ between members: the script that dumps and loads it. That
-    /// is `postgres`, `mariadb` or your own file. Only then the log can be pruned and erased. `none`
-    /// removes it [default: none; `deploy` keeps the running version's]
+    /// is `postgres`, `mariadb` or your own file. Only then the log can be pruned and erased.
+    /// `none` removes it [default: none; `deploy` keeps the running version's]
     #[arg(long, value_name = "[NAME=]SCRIPT", requires = "program")]
     dump: Vec<String>,
     /// The log entries between dumps. Requests wait for each [default: ten checkpoints]

@@ -8,7 +8,6 @@ mod part;
 mod reachable;
 mod scripts;
 mod settling;
-pub(super) mod threads;
 
 pub use settling::SETTLE_FACTOR;
 

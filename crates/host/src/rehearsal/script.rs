@@ -345,7 +345,7 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
     }
 
     /// An answer in a new session may differ only by that session's token. Drops the positions at
-    /// which an instance with all data answers as `seen` did, once the user logs in again there too.
+    /// which an instance with all data answers as `seen` did, once the user logs in there too.
     async fn drop_given_after_login(
         &mut self,
         origin: Origin,

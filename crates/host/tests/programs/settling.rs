@@ -50,7 +50,8 @@ fn ask(client: &mut BufReader<TcpStream>, line: &str) {
 }
 
 pub(crate) fn work_after_a_response_gets_the_time_of_its_own_request() {
-    let (site, notices) = (Site::with_common_secret(), NoticeBoard::default());
+    let site = Site::with_common_secret();
+    let notices = NoticeBoard::default();
     crate::block_on(async {
         let Some((mut program, mut client)) = start(&site, &notices).await else { return };
         let mut expected = String::new();
@@ -66,7 +67,8 @@ pub(crate) fn work_after_a_response_gets_the_time_of_its_own_request() {
 }
 
 pub(crate) fn a_process_that_spins_is_named_and_stops_no_request() {
-    let (site, notices) = (Site::with_common_secret(), NoticeBoard::default());
+    let site = Site::with_common_secret();
+    let notices = NoticeBoard::default();
     crate::block_on(async {
         let Some((mut program, mut client)) = start(&site, &notices).await else { return };
         program.set_call_timeout(Duration::from_millis(100));

@@ -15,9 +15,9 @@ const SAVE: &str = r#"
     save() {
         echo $4 >root/etc/zone; tar -C root -cf saved/layer.tar .
         echo '{"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids":
-            ["sha256:'$(sha256sum saved/layer.tar | cut -c-64)'"]}, "config": {"WorkingDir": "/data",
-            "Cmd": ["sh", "-c", "'$2'"], "ExposedPorts": {"'$3'/tcp": {}}, "Volumes": {"/data": {}}}}' \
-            >saved/config.json
+            ["sha256:'$(sha256sum saved/layer.tar | cut -c-64)'"]},
+            "config": {"WorkingDir": "/data", "Cmd": ["sh", "-c", "'$2'"],
+            "ExposedPorts": {"'$3'/tcp": {}}, "Volumes": {"/data": {}}}}' >saved/config.json
         echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' >saved/manifest.json
         tar -C saved -cf $1.tar .
     }

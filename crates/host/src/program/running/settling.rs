@@ -1,6 +1,6 @@
 //! The mechanism `settle`: a request waits until the program has finished the last one's work.
 
-use super::threads::Threads;
+use crate::program::threads::Threads;
 use std::time::Duration;
 use tokio::{
     task::spawn_blocking,
@@ -21,19 +21,19 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The runtime's timers cannot wait for less.
 const TIMER_PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// After a wait in vain, only one request in each period waits, and briefly. Without any wait, the
-/// end of each response would hide that a program has recovered.
+/// After a wait has timed out, only one request in each period waits, and briefly. Without any
+/// wait, the end of each response would hide that a program has recovered.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 const RETRY_WAIT: Duration = Duration::from_millis(20);
 
 /// Decides how long the next request may wait.
 #[derive(Debug, Default)]
-struct Patience {
-    /// When the last wait ended, if that was in vain.
+struct Timeout {
+    /// When the last wait ended, if it timed out.
     given_up_at: Option<Instant>,
 }
 
-impl Patience {
+impl Timeout {
     fn limit(&self, call_timeout: Duration, now: Instant) -> Duration {
         match self.given_up_at {
             None => call_timeout * SETTLE_FACTOR,
@@ -55,26 +55,26 @@ impl Patience {
 #[derive(Debug)]
 pub(super) struct Settler {
     threads: Threads,
-    patience: Patience,
+    timeout: Timeout,
     pub(super) call_timeout: Duration,
 }
 
 impl Settler {
     pub(super) fn of_guards(guards: impl Iterator<Item = u32>) -> Self {
         let threads = Threads::below(guards.map(u32::cast_signed));
-        Self { threads, patience: Patience::default(), call_timeout: CALL_TIMEOUT }
+        Self { threads, timeout: Timeout::default(), call_timeout: CALL_TIMEOUT }
     }
 
     /// Returns whether the program is idle.
     pub(super) async fn wait(&mut self) -> bool {
         let began = Instant::now();
-        let limit = self.patience.limit(self.call_timeout, began);
+        let limit = self.timeout.limit(self.call_timeout, began);
         let mut is_idle = self.threads.are_idle();
         while !is_idle && began.elapsed() < limit {
             pause((began.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
             is_idle = self.threads.are_idle();
         }
-        self.patience.record(limit, is_idle, Instant::now());
+        self.timeout.record(limit, is_idle, Instant::now());
         is_idle
     }
 }
@@ -93,11 +93,12 @@ mod tests {
 
     #[test]
     fn a_program_that_never_rests_delays_one_request_and_is_awaited_again_once_it_does() {
-        let (mut patience, start) = (Patience::default(), Instant::now());
+        let mut timeout = Timeout::default();
+        let start = Instant::now();
         let mut wait = |ms, is_idle| {
             let now = start + Duration::from_millis(ms);
-            let limit = patience.limit(CALL_TIMEOUT, now);
-            patience.record(limit, is_idle, now);
+            let limit = timeout.limit(CALL_TIMEOUT, now);
+            timeout.record(limit, is_idle, now);
             limit.as_millis()
         };
         let tests = [(0, false), (500, false), (1000, false), (1500, true), (1501, true)];

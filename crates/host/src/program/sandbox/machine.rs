@@ -2,7 +2,7 @@
 
 use super::Probe;
 use crate::program::{
-    FilesError, KernelFeatures, Mechanism, Preamble, ProgramError, files, running::threads,
+    FilesError, KernelFeatures, Mechanism, Preamble, ProgramError, files, threads,
     versions::ProgramVersions,
 };
 use quorate_system::locked;

@@ -12,8 +12,8 @@
 //! if another version wrote it. The program then starts from a pending dump of it.
 //!
 //! A version that executes nothing leaves no trace, so the next one needs the raw files again.
-//! Therefore **raw files stay until the log has a call after their dump** (rule `dump-needs-a-call`).
-//! Removing the mark commits the dump, which then outranks them.
+//! Therefore **raw files stay until the log has a call after their dump**
+//! (rule `dump-needs-a-call`). Removing the mark commits the dump, which then outranks them.
 
 use super::{
     COMMITTING, HASHING, KEPT_PREFIX, KeptStates, StartPoint,

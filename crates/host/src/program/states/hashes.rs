@@ -65,7 +65,7 @@ impl KeptStates {
 
     /// Forgets what is known about unchanged files, because one has changed after all. If the
     /// instance can replay from a vouched state, this one is discarded. Otherwise it gets its true
-    /// hash, which the peers then contradict. Nobody would contradict raw files, so those always go.
+    /// hash, which the peers then contradict. Nobody would contradict raw files, so they always go.
     fn distrust(&self, folder: &Path, file: &Path, is_raw: bool) -> io::Result<()> {
         // The file gets a new stamp, because its good copies have the old one as their id.
         fs::set_permissions(short(file)?, short(file)?.metadata()?.permissions())?;

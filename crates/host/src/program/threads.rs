@@ -254,7 +254,7 @@ impl Threads {
 }
 
 /// Returns why this kernel does not show when threads rest, if it does not.
-pub(in crate::program) fn why_unseen() -> Option<&'static str> {
+pub(super) fn why_unseen() -> Option<&'static str> {
     let read = |page: Page| std::fs::read(format!("/proc/thread-self/{}", page.name())).ok();
     let turns = read(Page::Schedstat).and_then(|bytes| counters(&bytes)).map(|[_run, turns]| turns);
     if turns.unwrap_or(0) == 0 {
