@@ -104,7 +104,7 @@ pub struct ConfigFile {
     /// With 1, the service and the proof name a request's signer, and a signature can forbid
     /// unsigned headers. Chains created by 0.3.0 or earlier lack it. Fixed.
     pub request_rules: Option<u32>,
-    /// With 1, replicas follow [stricter rules](../internals/formats.md#hardening) against a
+    /// The version of the [stricter rules](../internals/formats.md#hardening), mainly against a
     /// faulty gateway or primary. Chains created by 0.4.0 or earlier lack it. Fixed.
     pub hardening: Option<u32>,
     /// This replica's `id` in `[[members]]`. Required, except in a sequencer's file.

@@ -528,7 +528,7 @@ pub(crate) fn config_file(
         genesis_ms: cluster.genesis_ms,
         rules: ChainRules::NEWEST.number(),
         request_rules: Some(1),
-        hardening: Some(1),
+        hardening: Some(2),
         replica: Some(replica),
         sequencer: None,
         synced: None,

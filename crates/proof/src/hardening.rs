@@ -1,6 +1,6 @@
 //! Stricter rules that replicas can follow only on a chain that had them from its start.
 //!
-//! A chain has them if its policy has the line `# quorate-hardening/1`. Verifiers need not know
+//! A chain has them if its policy has the line `# quorate-hardening/N`. Verifiers need not know
 //! them. They are not a version of the [chain rules](crate::chain_rules), because earlier verifiers
 //! skip their checks under a version that they do not know.
 //!
@@ -8,6 +8,8 @@
 //!   instance's internal path. Without the rules, only gateways refuse it.
 //! - Replicas execute a request without a key although another request has used its salt. Without
 //!   the rules, a primary that orders such a *decoy* first makes them answer 422.
+//! - From version 2 on, replicas drop a response that they keep for retries after twelve hours.
+//!   Otherwise only later requests displace it, so a quiet chain cannot erase it.
 
 use crate::CommentKind;
 /// The version of a chain's stricter rules.
@@ -17,19 +19,22 @@ pub enum Hardening {
     /// The chain was created by 0.4.0 or earlier.
     #[default]
     None,
-    /// Version 1, for new chains.
+    /// The chain was created by a release from 0.5.0 to 0.7.0.
     V1,
+    /// Version 2, for new chains.
+    V2,
 }
 
 impl Hardening {
     /// Returns the rules that a policy's text names.
     #[must_use]
     pub fn of_policy(text: &str) -> Self {
-        if CommentKind::HARDENING.find(text).any(|it| it.rest == "1") {
-            Self::V1
-        } else {
-            Self::None
-        }
+        let named = CommentKind::HARDENING.find(text).map(|comment| match comment.rest {
+            "1" => Self::V1,
+            "2" => Self::V2,
+            _ => Self::None,
+        });
+        named.max().unwrap_or_default()
     }
 
     /// Returns the policy line that names these rules.
@@ -38,6 +43,7 @@ impl Hardening {
         match self {
             Self::None => "",
             Self::V1 => "# quorate-hardening/1\n",
+            Self::V2 => "# quorate-hardening/2\n",
         }
     }
 }

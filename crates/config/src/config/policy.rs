@@ -120,7 +120,8 @@ fn hardening(file: &ConfigFile) -> Result<Hardening, ConfigError> {
     match file.hardening {
         None => Ok(Hardening::None),
         Some(1) => Ok(Hardening::V1),
-        Some(other) => Err(invalid("hardening", other.to_string(), "expected 1")),
+        Some(2) => Ok(Hardening::V2),
+        Some(other) => Err(invalid("hardening", other.to_string(), "expected 1 or 2")),
     }
 }
 

@@ -32,7 +32,7 @@ pub struct PublicMember {
     pub request_rules: Option<u32>,
     /// Likewise, the newest edition for programs that the file's release knows. 0.4.0 knows none.
     pub edition: Option<u8>,
-    /// Likewise, 1 in the files of releases after 0.4.0.
+    /// Likewise, 1 in the files of releases after 0.4.0, and 2 after 0.7.0.
     pub hardening: Option<u32>,
     /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
     pub port: u16,
@@ -64,7 +64,7 @@ impl PublicMember {
             group: member.group.as_deref().map(str::to_ascii_lowercase),
             made_ms,
             request_rules: Some(1),
-            hardening: Some(1),
+            hardening: Some(2),
             edition: Some(Preamble::NEWEST.edition),
             counter_identity: None,
             port,

@@ -588,6 +588,10 @@ impl Execution {
         if fresh.is_empty() {
             self.add_entry(EntryKind::Mark, &mut fresh);
         }
+        if self.rules.hardening >= Hardening::V2 {
+            let first = Index(self.record.next_index.0 - fresh.len() as u64);
+            self.replay.expire_answers(first, [self.record.time, time]);
+        }
         self.record.slot = self.record.slot.next();
         self.record.time = time;
         self.replay.evict(self.record.next_index, time);

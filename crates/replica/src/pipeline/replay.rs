@@ -24,6 +24,7 @@ mod bounds;
 mod keys;
 mod record;
 
+pub use answers::ANSWERS_KEPT;
 pub use bounds::StatedBounds;
 
 use answers::KeptAnswers;
@@ -203,7 +204,7 @@ impl ReplayTable {
                     answers.push((Index(u64::from_be_bytes(number)), bytes.len()));
                     continue;
                 }
-                _ if key[..] == DECISION_KEY => continue,
+                _ if key[..] == DECISION_KEY || key[..] == answers::PERIOD_KEY => continue,
                 _ => return Err("a replay block has an unknown kind"),
             };
             blocks.push((u64::from_be_bytes(number), signed, bytes));
@@ -293,6 +294,12 @@ impl ReplayTable {
             seen.index < oldest && !young
         };
         signed.pop_while(map, is_old, &mut forget);
+    }
+
+    /// Drops the answers that may be too old. The slot that begins at the entry `first` has moved
+    /// the agreed time between these `times`.
+    pub(crate) fn expire_answers(&mut self, first: Index, times: [UnixMillis; 2]) {
+        self.answers.expire(first, times, &mut self.map);
     }
 
     /// The table's root.

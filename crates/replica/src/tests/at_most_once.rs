@@ -85,6 +85,29 @@ fn by(credentials: &str, salt: u8, request: Request) -> Request {
 }
 
 #[test]
+fn a_kept_answer_lasts_six_hours_but_not_twelve_from_hardening_2_on() {
+    let cases = [
+        (Hardening::V2, &[6][..], 201),
+        (Hardening::V2, &[6, 12], 409),
+        (Hardening::V2, &[12], 409),
+        (Hardening::V1, &[6, 12], 201),
+    ];
+    for (hardening, hours, expected) in cases {
+        let rules = ExecutionRules::from(&Config { hardening, ..config() });
+        let rules = ExecutionRules { version: ChainRules::V2, ..rules };
+        let mut execution = Execution::genesis(Box::new(Kv), rules);
+        slot(&mut execution, 1, &[by("Bearer old", 1, put(1, "a", "v"))]);
+        let mut after_ms = 0;
+        for hour in hours {
+            after_ms = hour * 3_600_000 + 1;
+            slot(&mut execution, after_ms, &[]);
+        }
+        let retry = by("Bearer new", 2, put(1, "a", "v"));
+        assert_eq!(status(&slot(&mut execution, after_ms, &[retry]), 0), expected, "{hours:?}");
+    }
+}
+
+#[test]
 fn a_key_identifies_a_request_after_its_credentials_were_refreshed() {
     let mut execution = under(ChainRules::V2);
     let (mut recorder, _) = recorder(&execution);

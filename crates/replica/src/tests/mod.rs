@@ -75,7 +75,7 @@ pub(crate) fn config() -> Config {
         genesis: GENESIS,
         rules: quorate_proof::ChainRules::NEWEST,
         requests: quorate_proof::RequestRules::None,
-        hardening: Hardening::V1,
+        hardening: Hardening::V2,
         coverage: Coverage::default(),
         has_instances: false,
         has_lanes: false,

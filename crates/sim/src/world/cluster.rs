@@ -336,7 +336,7 @@ impl Cluster {
             genesis: GENESIS,
             rules: ChainRules::NEWEST,
             requests: RequestRules::of_policy(self.policy.text()),
-            hardening: Hardening::V1,
+            hardening: Hardening::V2,
             coverage: Coverage::default(),
             has_instances: self.instances,
             has_lanes: self.engine.has_lanes(),

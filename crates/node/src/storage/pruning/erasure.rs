@@ -3,7 +3,7 @@
 //! A request is *overdue* once both this clock and the newest entry's time say so. It then has up
 //! to three copies: in the log, in the write-ahead log, and as its effect in an old snapshot.
 
-use super::limits::{Needed, Reader, before, days, end_time, first_since};
+use super::limits::{Needed, Reader, before, days, end_time, first_since, time_of};
 use quorate_config::Config;
 use quorate_ledger::{LogError, Seal};
 use quorate_proof::{Entry, state_digest};
@@ -11,6 +11,7 @@ use quorate_replica::{
     Signatures,
     entries::is_stripped,
     reads::{PROBE_PATH, probe},
+    replay::ANSWERS_KEPT,
     signatures::record_of,
 };
 use quorate_types::{Acceptance, Index, Request, Slot, UnixMillis};
@@ -33,7 +34,7 @@ pub(crate) fn probe_path(config: &Config) -> String {
 pub(crate) struct Errand {
     /// Whether a request is overdue by this clock alone.
     pub(crate) lacks_time: bool,
-    /// Whether one of the two snapshots precedes an overdue entry.
+    /// Whether one of the two snapshots precedes an overdue entry, or may still keep its response.
     pub(crate) lacks_snapshot: bool,
     /// The last slot that the write-ahead log must drop.
     pub(crate) last_slot: Option<Slot>,
@@ -86,11 +87,19 @@ impl Deadline {
         let last_slot = last.flatten().and_then(|item| item.opening).map(|opening| opening.slot);
         let errand = Errand {
             lacks_time: self.has_request(reader, overdue, by_clock)?,
-            lacks_snapshot: erasable > needed.saved.max(1),
+            lacks_snapshot: erasable > 1 && self.first_clean(reader, erasable)? > needed.saved,
             last_slot,
         };
         let lacks_checkpoint = self.has_request(reader, erasable, overdue)?;
         Ok(Overdue { below: erasable.min(needed.saved), errand, lacks_checkpoint })
+    }
+
+    /// Returns the size from which a snapshot has nothing of the entries before `erasable`.
+    fn first_clean(&self, reader: &Reader, erasable: u64) -> Result<u64, LogError> {
+        // The log may be pruned beyond the deadline.
+        let last = time_of(reader, erasable - 1)?.min(before(end_time(reader)?, self.age));
+        let expiry = UnixMillis(last.0 + ANSWERS_KEPT.as_millis() as u64);
+        Ok(reader.size().min(first_since(reader, expiry)? + 1).max(erasable))
     }
 
     /// Whether these entries hold a request that is neither a probe nor a vote.

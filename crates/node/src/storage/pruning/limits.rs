@@ -119,7 +119,7 @@ pub(super) fn first_since(reader: &Reader, time: UnixMillis) -> Result<u64, LogE
     Ok(low)
 }
 
-fn time_of(reader: &Reader, index: u64) -> Result<UnixMillis, LogError> {
+pub(super) fn time_of(reader: &Reader, index: u64) -> Result<UnixMillis, LogError> {
     let entry = reader.entry(Index(index))?.and_then(|text| Entry::parse(&text).ok());
     Ok(entry.map_or(UnixMillis(0), |entry| entry.time))
 }

@@ -218,6 +218,8 @@ fn a_deadline_erases_exactly_the_overdue_requests_once_two_snapshots_follow_them
     let mut fixture = erasing(|index| [9, 6, 4, 0, 0][index as usize / 20], false);
     let mut errand = Errand { lacks_time: false, lacks_snapshot: true, last_slot: Some(Slot(3)) };
     assert_eq!((fixture.prune([0, 100]), fixture.pruner.status().errand()), (0, errand));
+    // This snapshot still keeps their responses for retries.
+    assert_eq!((fixture.prune([40, 100]), fixture.pruner.status().errand()), (40, errand));
     errand.lacks_snapshot = false;
     assert_eq!((fixture.prune([100, 100]), fixture.pruner.status().errand()), (40, errand));
 }

@@ -5,8 +5,8 @@
 //! keeps only recent, short answers.
 
 use quorate_service::State;
-use quorate_types::{Index, Response, Wire as _};
-use std::collections::VecDeque;
+use quorate_types::{Index, Response, UnixMillis, Wire as _};
+use std::{collections::VecDeque, time::Duration};
 
 /// The limits for one answer, for all answers together, and for their number.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -15,6 +15,14 @@ pub(super) const ANSWERS_MAX: usize = 8_192;
 
 /// The first byte of their keys in the map.
 pub(super) const KIND: u8 = 2;
+
+/// From hardening 2 on, an answer is kept for at most this long, in agreed time: for the rest of
+/// its period, and for the next one. Every deadline for an erasure is longer.
+pub const ANSWERS_KEPT: Duration = Duration::from_millis(2 * PERIOD_MS);
+const PERIOD_MS: u64 = 6 * 60 * 60 * 1000;
+
+/// Where the map holds the first index of the current period, if older answers were kept then.
+pub(super) const PERIOD_KEY: [u8; 9] = [4, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// The index and the size of each kept answer, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +52,22 @@ impl KeptAnswers {
 
     pub(super) fn get(&self, index: Index, map: &State) -> Option<Response> {
         Response::from_wire(map.get(key(index))?, ANSWER_BYTES_MAX).ok()
+    }
+
+    /// Keeps only the answers of this period and the last, if the entry `first` begins a period.
+    pub(super) fn expire(&mut self, first: Index, times: [UnixMillis; 2], map: &mut State) {
+        let [before, now] = times.map(|time| time.0 / PERIOD_MS);
+        if now == before {
+            return;
+        }
+        let last_start = map.get(PERIOD_KEY).and_then(|bytes| bytes.first_chunk().copied());
+        let last_start = Index(last_start.map_or(0, u64::from_be_bytes));
+        self.evict(if now == before + 1 { last_start } else { first }, map);
+        if self.kept.front().is_some_and(|(index, _bytes)| *index < first) {
+            map.put(PERIOD_KEY, first.0.to_be_bytes().to_vec());
+        } else {
+            map.delete(PERIOD_KEY);
+        }
     }
 
     /// Drops the answers before `oldest`, and then the oldest ones until the limits hold.
