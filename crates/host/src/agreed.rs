@@ -73,6 +73,10 @@ const MODULES: &[(&str, &str)] = embedded! {
 /// Earlier editions must find the same files as before, because programs can see them.
 const TRACED_DATABASES: &[(&str, &str)] = embedded! { "python/quorate_agreed/databases_traced.py" };
 
+/// Likewise, for a program with the mechanism `timers`.
+const TIMED_CLOCKS: &[(&str, &str)] =
+    embedded! { "python/quorate_agreed/clock_timed.py" "node/clock_timed.cjs" };
+
 /// The values that all instances of the service have in common.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AgreedValues {
@@ -144,6 +148,13 @@ pub(super) fn use_traced_databases(folder: &Path) -> io::Result<()> {
     TRACED_DATABASES
         .iter()
         .try_for_each(|(path, text)| fs::write(folder.join(path.replace("_traced", "")), text))
+}
+
+/// Leaves the clocks to the tracer, in a folder that has the modules.
+pub(super) fn use_timed_clocks(folder: &Path) -> io::Result<()> {
+    TIMED_CLOCKS
+        .iter()
+        .try_for_each(|(path, text)| fs::write(folder.join(path.replace("_timed", "")), text))
 }
 
 /// Stops or resumes the counting of starts in a folder. A script that an unordered read starts must

@@ -6,4 +6,5 @@ pub(super) mod foreign_text;
 mod git;
 mod in_flight;
 pub(super) mod instance;
+mod timed;
 pub(super) mod urls;

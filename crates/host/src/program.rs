@@ -16,12 +16,14 @@
 //! | `sandbox` | limits what it can reach, and runs the processes around it |
 //! | `tracer` | answers its system calls with agreed values |
 //! | `clock_file`, `preload`, `request_starts` | give it those values without the tracer |
+//! | `timer_file` | tells the tracer the time, and which timer fires |
 //! | [`versions`] | stores its code by hash, with roots, images and variables |
 //! | `store_folder` | holds versions and states, and what is unfinished or damaged |
 //! | `plan`, `port`, `error` | say what to run, where it listens, and why it does not run |
 //! | `messages` | what the replica tells the tracer |
 //! | `rules` | names the rules under which a version runs |
 //! | `notices` | what the tracer tells operators |
+//! | `threads` | finds out whether it rests |
 //! | `descendants`, `exits` | find and kill every process that it started, and read its status |
 //! | `files` | recreates its folder, and lists, hashes and copies files |
 
@@ -44,6 +46,7 @@ pub mod states;
 mod store_folder;
 mod system;
 mod threads;
+mod timer_file;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
 mod tracer;
 pub mod versions;
@@ -60,6 +63,7 @@ pub use rules::preamble::{Preamble, PreambleError};
 pub use rules::{
     dumps::DumpRules, further::FurtherImage, mechanism::Mechanism, volumes::ImageRules,
 };
+pub(crate) use running::{Pace, Timeline};
 pub use running::{Program, SETTLE_FACTOR, output::ProgramOutput};
 pub use sandbox::guard::{GUARD_COMMAND, guarded_command, run_program};
 pub use sandbox::{KernelFeatures, POSTGRES_SOCKETS, port_range};

@@ -857,9 +857,14 @@ impl<D: Disk> Restorer<D> {
     /// Sends a call to the instance. `factor` multiplies the call timeout.
     async fn execute(&mut self, call: &Call, factor: u32) -> Result<Response, StateLoss> {
         self.check_margin()?;
+        // A replay waits for background work and timers too.
+        let began = Instant::now();
         if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
             if let Some(exit) = program.process.try_wait() {
                 return Err(StateLoss::Program(exit));
+            }
+            if locked(&self.metrics.first.lessons).pacing.has_differed() {
+                program.process.replay_in_real_time();
             }
             self.instance.announce(&mut program.process, call).await;
         }
@@ -867,7 +872,6 @@ impl<D: Disk> Restorer<D> {
             return Err(StateLoss::Replaced);
         }
         self.metrics.calls.inc();
-        let began = Instant::now();
         let result = match &mut self.layer2 {
             None => self.instance.call_scaled(call, factor).await,
             Some(layer2) => {

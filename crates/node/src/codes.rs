@@ -374,6 +374,17 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          for at most three times `copy.call_timeout_ms`. One such wait timed out. Requests do \
          not wait again until the program has rested, so its background work can make instances \
          differ meanwhile. Split a long job, stop a thread that spins, or raise that timeout.";
+    "program-long-poll":
+        "Under the mechanism `timers`, requests run one at a time, and even a read moves the \
+         program's clock. One of them timed out while all threads slept, as a long poll or an \
+         event stream does. Each such request delays everybody, and restores the instance. Block \
+         those routes at the front end. If the program only sleeps for long, raise \
+         `copy.call_timeout_ms`.";
+    "program-ended-by-timer":
+        "Under the mechanism `timers`, the program has ended while one of its timers ran. That \
+         timer is due again after each restore, and at the stop for a deployment. The program's \
+         output shows the fault. Name this version in `copy.keep_killed`, so that its files are \
+         kept as the timer leaves them, and deploy a version without the fault.";
     "program-go-unedited":
         "The mechanism `go` edits only executables of Go 1.22 to 1.26 whose runtime has the usual \
          machine code. Another one runs unchanged, so the order of its maps differs between \

@@ -45,6 +45,36 @@ pub fn signal_process(process: NonZeroU32, signal: i32) -> io::Result<()> {
     check(unsafe { libc::kill(process, signal) }.into())
 }
 
+/// The signal of a timer that a process has made with `timer_create`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct TimerSignal {
+    /// Its number.
+    pub signal: i32,
+    /// The value that it carries.
+    pub value: u64,
+    /// The thread that gets it, if not any may.
+    pub thread: Option<i32>,
+}
+
+impl TimerSignal {
+    /// Sends it as the kernel would for the timer `id`, which has missed `overruns` turns.
+    pub fn send(self, process: i32, id: i32, overruns: i32) -> io::Result<()> {
+        let Self { signal, value, thread } = self;
+        let fields =
+            [signal, 0, libc::SI_TIMER, 0, id, overruns, value as i32, (value >> 32) as i32];
+        let mut info = [0; size_of::<libc::siginfo_t>() / size_of::<i32>()];
+        info[..fields.len()].copy_from_slice(&fields);
+        let info = info.as_ptr();
+        // SAFETY: the kernel only reads `info`, which has the size of a `siginfo_t`.
+        check(unsafe {
+            match thread {
+                Some(id) => libc::syscall(libc::SYS_rt_tgsigqueueinfo, process, id, signal, info),
+                None => libc::syscall(libc::SYS_rt_sigqueueinfo, process, signal, info),
+            }
+        })
+    }
+}
+
 /// Returns the process that has sent a signal, as its receiver sees it, unless the kernel has.
 #[must_use]
 pub fn sender_of(signal: &libc::siginfo_t) -> Option<i32> {

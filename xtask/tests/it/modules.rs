@@ -45,8 +45,8 @@ const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching statu
 
 /// The modules of `host::program`, likewise.
 const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_file preload \
-                              request_starts versions store_folder plan port error messages rules \
-                              notices threads descendants exits files";
+                              request_starts timer_file versions store_folder plan port error \
+                              messages rules notices threads descendants exits files";
 
 /// The modules of `cli::audit`, likewise. All of them may use `backup`.
 const AUDIT_LAYERS: &str = "archive outsider report walk upstream shortcut program differences \

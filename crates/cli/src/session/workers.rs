@@ -46,6 +46,9 @@ impl Workers {
         if !spec.rules().has(Mechanism::Trace) {
             return Err(Failure::usage("program-options", "--workers needs `trace` in --agree"));
         }
+        if spec.rules().has(Mechanism::Timers) {
+            return Err(Failure::usage("program-options", "the session tier lacks `timers`"));
+        }
         // No deployment switches all members at once, so the default must not follow the release.
         let spec = &ProgramSpec { edition: spec.edition.or(Some(1)), ..spec.clone() };
         let mut plans = Vec::new();

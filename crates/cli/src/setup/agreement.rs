@@ -14,7 +14,8 @@ const BODY_RULES: &str = "--replace-text or --replace-json";
 pub(crate) struct AgreementArguments {
     /// How instances get equal surroundings. `trace`: time, randomness, the port and file
     /// attributes, in any language. `namespaces`: process ids, paths and the host name.
-    /// `settle`: a request waits for the last one's background work.
+    /// `settle`: a request waits for the last one's background work. `timers`: all clocks and
+    /// timers follow the log, which includes `settle` and `offline`.
     /// `java`: Java's generators and sets. `go`: Go's expiry checks and maps.
     /// `fixed-addresses`: memory addresses, which makes exploits easier. `offline`: no TCP
     /// connections to other services. Every value includes
@@ -85,7 +86,7 @@ impl AgreementArguments {
                 || own_ports.is_some(),
 
             edition: self.edition.unwrap_or_default(),
-            mechanisms: (has_none || !named.is_empty()).then_some(named),
+            mechanisms: (has_none || !named.is_empty()).then(|| Mechanism::complete(named)),
             replace: self.has_body_rules().then_some(rules),
             own_ports,
             ..Preamble::default()

@@ -354,8 +354,8 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     }
     let rules = first_rules(table)?;
     check_routes(file)?;
-    if (rules.dump.is_some() || !rules.with.is_empty()) && !file.layer2.is_empty() {
-        return Err(invalid("copy.agree", "..", "layer 2 takes neither --dump nor --with"));
+    if !file.layer2.is_empty() {
+        rules.check_layer2().map_err(|reason| invalid("copy.agree", "..", reason))?;
     }
     let mechanisms = rules.mechanisms.clone().unwrap_or_default();
     let command = rules.with(mechanisms, table.replace.clone()).join(&command);

@@ -1,6 +1,9 @@
 //! HTTP/1.1 connections to the instance.
 
-use super::instance::NoAnswer;
+use super::{
+    instance::NoAnswer,
+    timed::{SocketWatch, Transport},
+};
 use bytes::{Bytes, BytesMut};
 use http::{Method, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
@@ -56,10 +59,35 @@ impl Connection {
         !self.sender.is_closed() && self.sender.is_ready() && self.last_used.elapsed() < IDLE_MAX
     }
 
+    /// Like [`Self::reuse_or_open`], for a program whose timers follow the log. Its idle timeout
+    /// has fired by now or not, so real time must not decide.
+    pub(super) async fn reuse_or_open_timed(
+        old: Option<(Self, Transport)>,
+        endpoint: &Endpoint,
+        deadline: Instant,
+    ) -> Result<(Self, Transport), NoAnswer> {
+        if let Some((connection, transport)) = old
+            && transport.is_open()
+            && !transport.has_news()
+            && connection.sender.is_ready()
+        {
+            return Ok((connection, transport));
+        }
+        let opened = timeout_at(deadline, Self::open_timed(endpoint)).await;
+        opened.unwrap_or_else(|_| Err("connecting timed out".into())).map_err(NoAnswer::Unreachable)
+    }
+
+    async fn open_timed(endpoint: &Endpoint) -> Result<(Self, Transport), String> {
+        let socket = connect(endpoint).await?;
+        let (socket, watch) = SocketWatch::begin(socket).map_err(|error| error.to_string())?;
+        let handshake = Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(socket));
+        let (sender, work) = handshake.await.map_err(|error| root_cause(&error))?;
+        let connection = Self { sender, last_used: Instant::now(), _task: JoinSet::new() };
+        Ok((connection, Transport::new(Box::pin(work), watch)))
+    }
+
     async fn open(endpoint: &Endpoint) -> Result<Self, String> {
-        let socket =
-            TcpStream::connect(endpoint.address()).await.map_err(|error| error.to_string())?;
-        socket.set_nodelay(true).map_err(|error| error.to_string())?;
+        let socket = connect(endpoint).await?;
         let (mut sender, connection) = Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .handshake(TokioIo::new(socket))
@@ -93,6 +121,12 @@ impl Connection {
             },
         }
     }
+}
+
+async fn connect(endpoint: &Endpoint) -> Result<TcpStream, String> {
+    let socket = TcpStream::connect(endpoint.address()).await.map_err(|error| error.to_string())?;
+    socket.set_nodelay(true).map_err(|error| error.to_string())?;
+    Ok(socket)
 }
 
 /// The response to [`fetch`].

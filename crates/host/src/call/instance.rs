@@ -10,14 +10,15 @@
 
 use super::{
     coding::{CodingRules, ContentCoding},
-    connection::Connection,
+    connection::{Connection, Request as Message},
     git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
+    timed::Transport,
 };
 use crate::{
     LaterEpochs, json,
     listener::{Listener, listeners_at},
-    program::{Program, rules::preamble::ResponseRules},
+    program::{Pace, Program, Timeline, rules::preamble::ResponseRules},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
@@ -139,6 +140,9 @@ pub struct ServiceInstance {
     /// A body that is one byte too long. It replaces every body that is too long.
     too_long: Bytes,
     connection: Option<Connection>,
+    /// The program's timers if they follow the log, and then the rest of the connection.
+    timers: Option<(Timeline, Pace)>,
+    transport: Option<Transport>,
     overdue: OverdueRequests,
     version: ResponseRules,
     last_refusal: String,
@@ -154,6 +158,8 @@ impl ServiceInstance {
             rules,
             too_long,
             connection: None,
+            timers: None,
+            transport: None,
             overdue: OverdueRequests::default(),
             version: ResponseRules::default(),
             last_refusal: String::new(),
@@ -167,6 +173,8 @@ impl ServiceInstance {
             rules: self.rules.clone(),
             too_long: self.too_long.clone(),
             connection: None,
+            timers: None,
+            transport: None,
             overdue: OverdueRequests::default(),
             version: program.response_rules(),
             last_refusal: String::new(),
@@ -176,7 +184,8 @@ impl ServiceInstance {
     /// Tells the program behind this client that a call follows, and adopts its version's rules.
     pub async fn announce(&mut self, program: &mut Program, call: &Call) {
         self.version = program.response_rules();
-        program.set_call_timeout(self.rules.call_timeout);
+        program.set_call_timeout(self.rules.call_timeout).await;
+        self.timers = program.timers_of_call(self.rules.call_timeout * REPLAY_TIMEOUT_FACTOR);
         program.begin_request(call.time, call.seed).await;
     }
 
@@ -214,28 +223,13 @@ impl ServiceInstance {
             let detail = "the request cannot be written in HTTP/1.1 to the service's copies";
             return Ok(Response::problem(400, "copy-request-unwritable", detail));
         };
-        let is_read = matches!(*message.method(), Method::GET | Method::HEAD);
         let is_head = message.method() == Method::HEAD;
-        // The connection is closed unless it is put back, so a timeout closes it too.
-        let connection = self.connection.take();
-        let deadline = Instant::now() + timeout;
-        let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline).await?;
         let body_max = self.rules.body_max;
-        let ignores_unknown = self.version.ignores_unknown_codings;
-        let codings = CodingRules { chain: self.rules.chain, ignores_unknown };
-        let mut in_flight = InFlightRequest::start(
-            connection,
-            self.endpoint.clone(),
-            message,
-            codings,
-            body_max,
-            deadline,
-        );
-        let result = self.overdue.wait(&mut in_flight, timeout).await;
-        if is_read && matches!(result, Err(NoAnswer::TimedOut(_))) {
-            self.overdue.let_finish(in_flight);
-        }
-        let RawResponse { mut head, body, connection } = result?;
+        let codings = self.codings();
+        let RawResponse { mut head, body, connection } = match self.timers.take() {
+            Some(timers) => self.send_timed(message, timeout, timers).await?,
+            None => self.send(message, timeout).await?,
+        };
         let Some(coding) = ContentCoding::of_response(&head, codings) else {
             return Ok(self.uncoverable(ContentCoding::explain_refusal(&head)));
         };
@@ -257,6 +251,60 @@ impl ServiceInstance {
             Ok(None) => self.covered_response(&head, self.too_long.clone()),
             Err(error) => self.uncoverable(format!("its body cannot be decompressed: {error}")),
         })
+    }
+
+    fn codings(&self) -> CodingRules {
+        let ignores_unknown = self.version.ignores_unknown_codings;
+        CodingRules { chain: self.rules.chain, ignores_unknown }
+    }
+
+    fn start(&self, connection: Connection, message: Message, end: Instant) -> InFlightRequest {
+        let endpoint = self.endpoint.clone();
+        InFlightRequest::start(
+            connection,
+            endpoint,
+            message,
+            self.codings(),
+            self.rules.body_max,
+            end,
+        )
+    }
+
+    async fn send(&mut self, message: Message, timeout: Duration) -> Result<RawResponse, NoAnswer> {
+        let is_read = matches!(*message.method(), Method::GET | Method::HEAD);
+        // The connection is closed unless it is put back, so a timeout closes it too.
+        let connection = self.connection.take();
+        let deadline = Instant::now() + timeout;
+        let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline).await?;
+        let mut in_flight = self.start(connection, message, deadline);
+        let result = self.overdue.wait(&mut in_flight, timeout).await;
+        if is_read && matches!(result, Err(NoAnswer::TimedOut(_))) {
+            self.overdue.let_finish(in_flight);
+        }
+        result
+    }
+
+    async fn send_timed(
+        &mut self,
+        message: Message,
+        timeout: Duration,
+        timers: (Timeline, Pace),
+    ) -> Result<RawResponse, NoAnswer> {
+        let old = self.connection.take().zip(self.transport.take());
+        let deadline = Instant::now() + timeout;
+        let (connection, transport) =
+            Connection::reuse_or_open_timed(old, &self.endpoint, deadline).await?;
+        let mut in_flight = self.start(connection, message, deadline);
+        let mut result = transport.carry(self.overdue.wait(&mut in_flight, timeout), &timers).await;
+        match &mut result {
+            Ok(response) if response.connection.is_some() && transport.is_open() => {
+                self.transport = Some(transport);
+            }
+            Ok(response) => response.connection = None,
+            Err(NoAnswer::TimedOut(_)) => timers.0.on_timeout().await,
+            Err(_) => {}
+        }
+        result
     }
 
     /// Logs why no proof can cover a response, unless that was the last reason too.
@@ -302,6 +350,7 @@ impl ServiceInstance {
     /// Closes the connections to the instance.
     pub fn disconnect(&mut self) {
         self.connection = None;
+        self.transport = None;
         self.overdue.clear();
     }
 

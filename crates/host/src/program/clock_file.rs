@@ -6,10 +6,11 @@
 
 use super::{
     Preamble,
-    messages::GuardMessage,
+    messages::{GuardMessage, TracedProgram},
     preload,
     request_starts::{LEASE, RequestStart, RequestStarts},
     rules::edition::Behaviour,
+    timer_file::{LoggedTime, OpenedTimerFile, nanoseconds, path_of},
 };
 use rustix::{
     fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create},
@@ -19,7 +20,7 @@ use rustix::{
 use std::{
     fs::File,
     io,
-    os::{fd::AsRawFd as _, unix::fs::FileExt as _},
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -31,6 +32,7 @@ const HEADER_AT: u64 = 4_096;
 #[cfg(target_arch = "x86_64")]
 pub(super) const NOTES_AT: u64 = HEADER_AT + 64;
 const IS_STEADY_AT: u64 = HEADER_AT + 128;
+const HAS_TIMERS_AT: u64 = IS_STEADY_AT + 8;
 pub(super) const ROWS_AT: u64 = 8_192;
 pub(super) const ROWS: u64 = 1_024;
 pub(super) const ROW_BYTES: u64 = 32;
@@ -71,7 +73,7 @@ impl ClockFile {
 
     /// Returns the path by which the guard opens it.
     pub(super) fn path(&self) -> PathBuf {
-        format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()).into()
+        path_of(&self.file)
     }
 
     /// Follows a message that the tracer is about to get. So this lease ends before the tracer's.
@@ -90,6 +92,18 @@ impl ClockFile {
         };
     }
 
+    /// Sets the time of a program with the mechanism `timers`, which follows no messages.
+    pub(super) fn show(&mut self, time: LoggedTime) -> io::Result<()> {
+        if self.current.number == 0 {
+            let rules = [1, time.boot_ns()].map(u64::to_ne_bytes);
+            self.file.write_all_at(rules.as_flattened(), HAS_TIMERS_AT)?;
+        }
+        let number = nanoseconds(time.now);
+        self.current = RequestStart { number, agreed: time.of_files, time: time.now };
+        self.lease_end = Duration::MAX;
+        self.publish()
+    }
+
     /// Writes the header. The message must have been sent, or a row could be ahead of the tracer.
     pub(super) fn publish(&self) -> io::Result<()> {
         let words =
@@ -103,14 +117,29 @@ impl ClockFile {
     }
 }
 
-/// Opens the file in the guard, so that its children have it as [`DESCRIPTOR`].
-pub(super) fn inherit(path: &Path) -> io::Result<File> {
+/// The files through which a tracer shares the time.
+#[derive(Default)]
+#[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only a tracer uses them"))]
+pub(super) struct TimeFiles {
+    pub(super) clock: Option<File>,
+    pub(super) timers: Option<OpenedTimerFile>,
+}
+
+impl TimeFiles {
+    /// Opens them in the guard, before that enters the sandbox's namespaces.
+    pub(super) fn open(program: &TracedProgram) -> io::Result<Self> {
+        Ok(Self {
+            // Without this file, the program is slower but gets the same times.
+            clock: program.clock_file.as_ref().and_then(|path| inherit(path).ok()),
+            timers: program.timers.as_ref().map(OpenedTimerFile::open).transpose()?,
+        })
+    }
+}
+
+/// Opens the file so that this process's children have it as [`DESCRIPTOR`].
+fn inherit(path: &Path) -> io::Result<File> {
     let moved =
         fcntl_dupfd_cloexec(File::options().read(true).write(true).open(path)?, DESCRIPTOR)?;
     fcntl_setfd(&moved, FdFlags::empty())?;
     Ok(moved.into())
-}
-
-pub(super) fn nanoseconds(time: Duration) -> u64 {
-    time.as_nanos().try_into().unwrap_or(u64::MAX)
 }

@@ -33,6 +33,8 @@ pub(crate) struct TracedProgram {
     /// Whether the kernel must hold no work of the program while all its threads sleep.
     pub(crate) settles: bool,
     pub(crate) clock_file: Option<PathBuf>,
+    /// `None` without the mechanism `timers`.
+    pub(crate) timers: Option<TimerPaths>,
     /// Where to report the machine's files that it uses.
     pub(crate) opened: Option<PathBuf>,
     /// The folders that it may write to, as it sees them, with names that are equal everywhere.
@@ -49,6 +51,13 @@ pub(crate) struct TracedProgram {
     /// For an image with users, that of its first process, and the file with its owners.
     pub(crate) user: ImageUser,
     pub(crate) owners: PathBuf,
+}
+
+/// Where a guard finds the time, and the orders to fire timers.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct TimerPaths {
+    pub(crate) file: PathBuf,
+    pub(crate) orders: PathBuf,
 }
 
 /// A message on the pipe to the guard or to init.

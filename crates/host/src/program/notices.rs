@@ -38,6 +38,13 @@ const NEVER_IDLE: &str = "the program was still busy three call timeouts after a
     requests did not wait for it, and instances may differ; split that job, stop the thread that \
     spins, or raise `copy.call_timeout_ms`";
 
+const LONG_POLL: &str = "a request timed out while the program waited for a timer or for another \
+    request, and the instance had to be restored; block long polls and event streams at the front \
+    end, or raise `copy.call_timeout_ms`";
+
+const ENDED_BY_TIMER: &str = "the program has ended in one of its timers, which is due again after \
+    each restore; deploy a version without that fault, and name this one in `copy.keep_killed`";
+
 const STOPS_SLOWLY: &str = "program-stops-slowly";
 const ABANDONED: &str = "did not end at a stop; it had no file of the state open, so it was killed \
     after 3 s, for which clients waited";
@@ -70,6 +77,10 @@ pub enum Notice {
     SealedOut,
     /// The mechanism `settle` has given up a wait.
     NeverIdle,
+    /// Under the mechanism `timers`, a call has timed out while the program rested.
+    LongPoll,
+    /// The program has ended while only its timers ran.
+    EndedByTimer,
 }
 
 impl fmt::Display for Notice {
@@ -87,6 +98,8 @@ impl fmt::Display for Notice {
             Self::StopNotPassedOn => write!(f, "{MARK}stop unpassed"),
             Self::SealedOut => write!(f, "{MARK}sealed out"),
             Self::NeverIdle => write!(f, "{MARK}never idle"),
+            Self::LongPoll => write!(f, "{MARK}long poll"),
+            Self::EndedByTimer => write!(f, "{MARK}timer ended"),
         }
     }
 }
@@ -105,6 +118,8 @@ impl Notice {
             ("stop", "unpassed") => Some(Self::StopNotPassedOn),
             ("sealed", "out") => Some(Self::SealedOut),
             ("never", "idle") => Some(Self::NeverIdle),
+            ("long", "poll") => Some(Self::LongPoll),
+            ("timer", "ended") => Some(Self::EndedByTimer),
             _ => None,
         }
     }
@@ -140,6 +155,8 @@ impl Notice {
             Self::Abandoned(ref name) => (STOPS_SLOWLY, format!("{} {ABANDONED}", process(name))),
             Self::StopNotPassedOn => (STOPS_SLOWLY, STOP_NOT_PASSED_ON.to_owned()),
             Self::NeverIdle => ("program-never-idle", NEVER_IDLE.to_owned()),
+            Self::LongPoll => ("program-long-poll", LONG_POLL.to_owned()),
+            Self::EndedByTimer => ("program-ended-by-timer", ENDED_BY_TIMER.to_owned()),
             Self::OwnPort(_) | Self::SealedOut => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })

@@ -10,11 +10,11 @@ pub(super) const LEASE: Duration = Duration::from_secs(30);
 
 /// The requests of one batch have the same time. They begin this far apart, because programs make
 /// ids from the clock.
-const REQUEST_STEP: Duration = Duration::from_micros(10);
+pub(super) const REQUEST_STEP: Duration = Duration::from_micros(10);
 
 /// With this, no step meets a whole millisecond. A program that rounds its time there would get
 /// another millisecond from one microsecond more.
-const STEADY_OFFSET: Duration = Duration::from_micros(505);
+pub(super) const STEADY_OFFSET: Duration = Duration::from_micros(505);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RequestStart {

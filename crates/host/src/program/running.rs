@@ -1,5 +1,6 @@
 //! Starts a program in a fresh folder, waits for its port, and stops it.
 
+mod catch_up;
 mod diagnosis;
 mod further;
 mod idle;
@@ -8,8 +9,11 @@ mod part;
 mod reachable;
 mod scripts;
 mod settling;
+mod timed;
+mod timeline;
 
 pub use settling::SETTLE_FACTOR;
+pub(crate) use timeline::{Pace, Timeline};
 
 use super::{
     Author, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,
@@ -22,13 +26,14 @@ use super::{
     versions::{ProgramVersions, image::further::remove_others},
 };
 use crate::agreed::{self, AgreedValues};
-use further::FurtherImages;
-use part::{Part, RunningPart};
+use further::{FurtherImages, is_listening};
+use part::{Part, PreparedPart, RunningPart};
 use quorate_client::Endpoint;
 use quorate_system::{Child, Restart};
 use quorate_types::{Digest, UnixMillis};
 use settling::Settler;
 use std::{fmt::Display, io, process::Stdio, time::Duration};
+use timeline::with_timers;
 use tokio::{
     process::Command,
     task::spawn_blocking,
@@ -66,6 +71,10 @@ impl ProgramPlan {
         Ok(Part::all_of(self, inputs))
     }
 
+    fn timeline(&self) -> Option<Timeline> {
+        self.rules().has(Mechanism::Timers).then(|| Timeline::of(self))
+    }
+
     fn start_time(&self) -> Option<std::time::SystemTime> {
         self.agreed.as_ref().map(AgreedValues::start_time)
     }
@@ -99,6 +108,12 @@ pub struct Program {
     was_called: bool,
     is_worker: bool,
     start_time: Duration,
+    /// `None` unless it runs with the mechanism `timers`.
+    timeline: Option<Timeline>,
+    /// Whether a replay fires a timer at once, if the program waits for it.
+    skips_waits: bool,
+    /// The seed from which the timers at a stop derive theirs.
+    last_seed: Digest,
 }
 
 #[derive(Debug)]
@@ -113,7 +128,7 @@ struct RunningProgram {
     response_rules: ResponseRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
-    /// `None` without the mechanism `settle`.
+    /// `None` without the mechanism `settle`, and if a timeline has it.
     settler: Option<Settler>,
 }
 
@@ -128,6 +143,9 @@ impl Program {
             was_called: false,
             is_worker: false,
             start_time: Duration::ZERO,
+            timeline: None,
+            skips_waits: true,
+            last_seed: Digest::ZERO,
         }
     }
 
@@ -164,7 +182,9 @@ impl Program {
         let exposed = exposed.map_err(|error| self.plan.start_error(&error))?;
         // All folders are checked before any process runs.
         let prepare_all = |_plan: &ProgramPlan| parts.into_iter().map(Part::prepare).collect();
-        let mut prepared: Vec<_> = self.in_background(prepare_all).await?;
+        let mut prepared: Vec<PreparedPart> = self.in_background(prepare_all).await?;
+        self.timeline = self.plan.timeline();
+        prepared.iter_mut().for_each(|part| part.timeline.clone_from(&self.timeline));
         let mut own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
         let file_times = self.plan.watch_times(self.plan.start_time());
         for image in prepared {
@@ -176,8 +196,11 @@ impl Program {
         own.network_of = self.further.first_guard();
         let own = own.start(ports, self.is_worker).await?;
         let relay = self.start_relay(self.further.first_guard().or(own.guard.pid()), port);
-        let guards = self.further.guards().chain(own.guard.pid());
-        let settler = rules.has(Mechanism::Settle).then(|| Settler::of_guards(guards));
+        let settles = rules.has(Mechanism::Settle) && self.timeline.is_none();
+        let mut settler = settles.then(|| Settler::new(self.plan.notices.clone()));
+        if let Some(settler) = &mut settler {
+            self.further.parts().iter().chain([&own]).for_each(|part| settler.add(part));
+        }
         self.running = Some(RunningProgram {
             own,
             relay: relay.map_err(|error| self.plan.start_error(&error))?,
@@ -208,10 +231,17 @@ impl Program {
     pub(crate) async fn wait_until_started(&mut self, port: u16) -> Result<Endpoint, ProgramError> {
         let began = Instant::now();
         let deadline = began + self.plan.start_timeout;
-        let endpoint = self.wait_for_port(port, deadline).await?;
-        self.wait_until_ready(deadline).await?;
+        let guard = self.running.as_ref().and_then(|running| running.own.guard.pid());
+        let network = self.further.first_guard().or(guard).unwrap_or_default();
+        let is_closed = || !is_listening(network, &[port]);
+        let timeline = self.timeline.clone();
+        let listening = self.wait_for_port(port, deadline);
+        let endpoint = with_timers(timeline.clone(), is_closed, listening).await?;
+        let output = self.running.as_ref().map(|running| running.own.output.probe());
+        let is_silent = || output.as_ref().is_some_and(|output| output.lacks_text());
+        with_timers(timeline.clone(), is_silent, self.wait_until_ready(deadline)).await?;
         // What it draws for the connection that found its port must precede the first request.
-        if let Some(guard) = self.running.as_ref().and_then(|running| running.own.guard.pid())
+        if let Some(guard) = guard
             && self.plan.rules().has(Mechanism::Trace)
         {
             if self.plan.rules().image.is_some() {
@@ -220,6 +250,7 @@ impl Program {
                 idle::wait_until_idle(guard, SETTLE_TIMEOUT).await;
             }
         }
+        timed::finish_start(timeline.as_ref(), self.plan.readiness.wait).await;
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %endpoint, "the service's program runs");
         if let Some(guard) = self.guard_id() {
@@ -230,47 +261,55 @@ impl Program {
 
     /// Announces that a request with this agreed time and seed begins.
     pub async fn begin_request(&mut self, time: UnixMillis, seed: Digest) {
-        self.begin(time, GuardMessage::Begin(seed, time)).await;
+        self.begin(time, seed, false).await;
     }
 
     /// Announces a batch of reads that the log does not hold.
     pub async fn begin_reads(&mut self, time: UnixMillis, seed: Digest) {
-        self.begin(time, GuardMessage::BeginReads(seed, time)).await;
+        self.begin(time, seed, true).await;
     }
 
     /// Sets the timeout of a call, of which the wait for the running program is a multiple.
-    pub fn set_call_timeout(&mut self, timeout: Duration) {
-        if let Some(settler) = self.running.as_mut().and_then(|running| running.settler.as_mut()) {
+    pub async fn set_call_timeout(&mut self, timeout: Duration) {
+        if let Some(timeline) = &self.timeline {
+            timeline.lock().await.settler.call_timeout = timeout;
+        } else if let Some(settler) = self.settler() {
             settler.call_timeout = timeout;
         }
     }
 
+    fn settler(&mut self) -> Option<&mut Settler> {
+        self.running.as_mut()?.settler.as_mut()
+    }
+
     /// Under the mechanism `settle`, waits until the work of the last request has ended.
     async fn settle(&mut self) {
-        if let Some(settler) = self.running.as_mut().and_then(|running| running.settler.as_mut())
-            && !settler.wait().await
-            && !self.plan.notices.all().contains(&Notice::NeverIdle)
-        {
-            self.plan.notices.post(Notice::NeverIdle);
+        if let Some(timeline) = &self.timeline {
+            timeline.lock().await.rest().await;
+        } else if let Some(settler) = self.settler() {
+            settler.wait().await;
         }
     }
 
-    async fn begin(&mut self, time: UnixMillis, message: GuardMessage) {
+    async fn begin(&mut self, time: UnixMillis, seed: Digest, is_reading: bool) {
         self.settle().await;
         self.was_called = true;
-        let Some(running) = &mut self.running else { return };
-        if let Some(file_times) = &mut running.file_times {
+        if let Some(timeline) = self.timeline.clone() {
+            self.catch_up(&timeline, time, seed).await;
+        } else if let Some(RunningProgram { file_times: Some(file_times), .. }) = &mut self.running
+        {
             file_times.begin_request(Duration::from_millis(time.0));
         }
+        let Some(running) = &mut self.running else { return };
         running.own.on_request();
         self.further.on_request();
-        let is_reading = matches!(message, GuardMessage::BeginReads(..));
         if std::mem::replace(&mut running.is_reading, is_reading) != is_reading
             && !running.own.is_traced
         {
             agreed::set_counting(&files::temporary(&self.plan.home), !is_reading);
         }
-        self.tell_tracers(message).await;
+        let message = if is_reading { GuardMessage::BeginReads } else { GuardMessage::Begin };
+        self.tell_tracers(message(seed, time)).await;
     }
 
     /// Announces whether the program executes requests for the first time from now on. Before
@@ -338,8 +377,7 @@ impl Program {
         }
         self.further.stop().await;
         // The handles were kept until now, so a later stop completes a cancelled one.
-        self.running = None;
-        self.further = FurtherImages::default();
+        self.forget();
     }
 
     /// Stops a program whose files are kept. It gets time to save what it has acknowledged, and the
@@ -351,6 +389,7 @@ impl Program {
     ) -> (Stopped, String) {
         self.set_live(true).await;
         self.settle().await;
+        self.run_last_timers(time).await;
         let Some(running) = &mut self.running else { return (Stopped::Clean, String::new()) };
         running.own.wait_until_idle().await;
         let mut file_times = running.file_times.take();
@@ -363,14 +402,19 @@ impl Program {
         let of_own = running.own.stop_after_saving(grace).await;
         let of_further = self.further.stop_after_saving(grace).await;
         date_files();
-        self.running = None;
-        self.further = FurtherImages::default();
+        self.forget();
         // No setting keeps the files after a lost process.
         if of_own.0 == Stopped::Clean || of_further.0 == Stopped::Lost {
             of_further
         } else {
             of_own
         }
+    }
+
+    fn forget(&mut self) {
+        self.running = None;
+        self.further = FurtherImages::default();
+        self.timeline = None;
     }
 
     fn guard_id(&self) -> Option<i32> {

@@ -158,26 +158,25 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    pub(super) fn below(roots: impl IntoIterator<Item = i32>) -> Self {
+    pub(super) fn new() -> Self {
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let open_max = usize::try_from(descriptors / DESCRIPTORS_PER_OPEN_THREAD).unwrap_or(0);
-        let mut threads =
-            Self { known: BTreeMap::new(), open_max, has_orphans: false, bytes: Vec::new() };
-        for root in roots {
-            threads.add(root, root);
-        }
-        threads
+        Self { known: BTreeMap::new(), open_max, has_orphans: false, bytes: Vec::new() }
     }
 
-    /// Returns whether all rest now.
-    pub(super) fn are_idle(&mut self) -> bool {
+    pub(super) fn add_process(&mut self, process: u32) {
+        self.add(process.cast_signed(), process.cast_signed());
+    }
+
+    /// Returns whether all rest now. `may_rest` is asked while they sleep.
+    pub(super) fn are_idle(&mut self, may_rest: impl Fn() -> bool) -> bool {
         loop {
             if !self.pass(|_before, now| now.is_some()) {
                 return false;
             }
             match self.list() {
                 Ok(true) => {}
-                Ok(false) => return self.pass(|before, now| before == now),
+                Ok(false) => return may_rest() && self.pass(|before, now| before == now),
                 Err(_) => return false,
             }
         }
@@ -294,9 +293,10 @@ os.mkdir('done'); time.sleep(600)";
             let mut command = Command::new("sh");
             command.args(["-c", line, RALLY]).current_dir(&folder);
             let child = Child::start_guard(&mut command).unwrap();
-            let mut threads = Threads::below(child.pid().map(u32::cast_signed));
+            let mut threads = Threads::new();
+            threads.add_process(child.pid().unwrap());
             threads.open_max = open_max;
-            while !threads.are_idle() {
+            while !threads.are_idle(|| true) {
                 sleep(Duration::from_millis(1)).await;
             }
             let is_done = folder.path().join("done").exists();

@@ -11,6 +11,7 @@
 //! | `filter` | chooses the calls that stop |
 //! | `thread` | reads and writes a stopped thread's memory |
 //! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
+//! | `timers` | lets timers fire only on the replica's order |
 //! | `vdso` | gives each process the clock file |
 //! | `library` | tells the preloaded library what it may repeat |
 //! | `go` | edits Go's runtime |
@@ -51,6 +52,7 @@ mod randomness;
 mod signals;
 mod stopping;
 mod thread;
+mod timers;
 mod users;
 mod vdso;
 
@@ -58,6 +60,7 @@ pub(super) use filter::install;
 pub(super) use go::is_go;
 
 use super::{
+    clock_file::TimeFiles,
     exits::RunningProcess,
     messages::{GuardMessage, TracedProgram},
     versions::root::ImageOwners,
@@ -90,10 +93,15 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Write as _},
-    os::{fd::IntoRawFd as _, unix::process::ExitStatusExt as _},
+    os::{
+        fd::{BorrowedFd, IntoRawFd as _},
+        unix::process::ExitStatusExt as _,
+    },
     process::{Command, ExitStatus, Stdio},
+    time::Duration,
 };
 use thread::Thread;
+use timers::Timers;
 use users::Users;
 
 /// The stop signal at the end of a system call. A thread that is followed has it at the start too.
@@ -106,8 +114,17 @@ struct SystemCall {
     arguments: [u64; 6],
 }
 
+impl SystemCall {
+    fn of(thread: Thread, registers: &libc::user_regs_struct) -> Self {
+        let libc::user_regs_struct { orig_rax, rdi, rsi, rdx, r10, r8, r9, .. } = *registers;
+        Self { thread, number: orig_rax.cast_signed(), arguments: [rdi, rsi, rdx, r10, r8, r9] }
+    }
+}
+
 /// What the tracer does with a call.
 enum Action {
+    /// The kernel runs it as the timers have left it.
+    Changed,
     /// The kernel skips it, and it returns this.
     Return(u64),
     /// The kernel runs it, and the tracer has work at its end.
@@ -164,6 +181,8 @@ pub(super) struct Tracer {
     /// Whether init has started the program. What init does is not the same in all releases.
     is_running: bool,
     clock: Clock,
+    /// `None` without the mechanism `timers`. With it, `clock` only has the rows.
+    timers: Option<Timers>,
     streams: Streams,
     devices: Devices,
     processes: Processes,
@@ -178,11 +197,7 @@ pub(super) struct Tracer {
 
 impl Tracer {
     /// Traces init, and everything that it will start. They die with this process.
-    pub(super) fn seize(
-        init: i32,
-        program: TracedProgram,
-        clock_file: Option<File>,
-    ) -> io::Result<Self> {
+    pub(super) fn seize(init: i32, program: TracedProgram, files: TimeFiles) -> io::Result<Self> {
         let options = Options::PTRACE_O_TRACESECCOMP
             | Options::PTRACE_O_TRACEEXEC
             | Options::PTRACE_O_TRACEEXIT
@@ -193,7 +208,7 @@ impl Tracer {
             | Options::PTRACE_O_EXITKILL;
         ptrace::seize(Pid::from_raw(init), options)
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
-        let library = clock_file.as_ref().and_then(|file| Library::new(&program, file));
+        let library = files.clock.as_ref().and_then(|file| Library::new(&program, file));
         let has_users = program.behaviour.has_users;
         let owners = has_users.then(|| ImageOwners::read(&program.owners)).transpose();
         let owners =
@@ -203,7 +218,8 @@ impl Tracer {
             users: has_users.then(|| Users::new(&program.user)),
             edition: program.edition,
             is_running: false,
-            clock: Clock::new(program.edition, program.behaviour, clock_file),
+            clock: Clock::new(program.edition, program.behaviour, files.clock),
+            timers: files.timers.map(Timers::new),
             streams: Streams::default(),
             devices: Devices::new(&program),
             processes: Processes::new(init, &program),
@@ -241,6 +257,16 @@ impl Tracer {
         }
     }
 
+    /// Reports the program's timers, if it has that mechanism. Returns where orders arrive.
+    pub(super) fn prepare_sleep(&mut self) -> Option<BorrowedFd<'_>> {
+        self.timers.as_mut().map(Timers::prepare_sleep)
+    }
+
+    /// Fires the timer that the replica has ordered.
+    pub(super) fn serve_order(&mut self) {
+        self.timers.as_mut().and_then(Timers::serve_order);
+    }
+
     /// Notes that a stop begins. Returns the program's first process, if that runs.
     pub(super) fn begin_stop(&mut self) -> Option<i32> {
         let first = self.processes.begin_stop();
@@ -266,6 +292,7 @@ impl Tracer {
             self.with_users(|users| users.forget(id));
             self.streams.forget(thread);
             self.devices.forget(thread);
+            self.timers.iter_mut().for_each(|timers| timers.forget(thread));
             return self.clock.forget(thread);
         }
         let event = || ptrace::getevent(thread.0).unwrap_or(0) as i32;
@@ -275,6 +302,7 @@ impl Tracer {
                 return drop(listen(id));
             }
             (0, CALL_END) => {
+                self.timers.as_mut().and_then(|timers| timers.on_watched_call(thread));
                 pending.and_then(|after| self.finish_call(thread, after));
                 self.follow_call(thread);
             }
@@ -294,7 +322,9 @@ impl Tracer {
             (libc::PTRACE_EVENT_EXEC, _) => _ = self.start_image(thread),
             _ => {}
         }
-        let is_watched = self.pending.contains_key(&id) || self.clock.follows(thread);
+        let is_watched = self.pending.contains_key(&id)
+            || self.clock.follows(thread)
+            || self.timers.as_ref().is_some_and(|timers| timers.watches(thread));
         let how = if is_watched { Resume::Syscall } else { Resume::Continue };
         // This fails only if the thread has been killed.
         let _ = resume(id, how, delivered);
@@ -311,6 +341,7 @@ impl Tracer {
 
     /// Looks at a thread that may be a new process.
     fn add_process(&mut self, thread: Thread) {
+        self.timers.iter_mut().for_each(|timers| timers.add(thread));
         if let Some(parent) = self.processes.add(thread) {
             self.with_users(|users| users.on_fork(parent, thread.0.as_raw()));
         }
@@ -330,8 +361,10 @@ impl Tracer {
         let former = Thread(Pid::from_raw(ptrace::getevent(thread.0).ok()? as i32));
         if former != thread {
             self.clock.forget(former);
+            self.timers.iter_mut().for_each(|timers| timers.forget(former));
             self.processes.family.remove(former);
         }
+        self.timers.iter_mut().for_each(|timers| timers.on_exec(thread));
         if self.processes.process_one_of(thread).is_some_and(|one| !one.on_exec()) {
             return None;
         }
@@ -389,14 +422,14 @@ impl Tracer {
 
     fn start_call(&mut self, thread: Thread) -> Option<()> {
         let mut registers = ptrace::getregs(thread.0).ok()?;
-        let libc::user_regs_struct { orig_rax, rdi, rsi, rdx, r10, r8, r9, .. } = registers;
-        let (number, arguments) = (orig_rax.cast_signed(), [rdi, rsi, rdx, r10, r8, r9]);
-        let call = SystemCall { thread, number, arguments };
+        let call = SystemCall::of(thread, &registers);
+        let [rdi, rsi, rdx, ..] = call.arguments;
         if self.processes.retire_at_exit(&call).is_some() {
             return Some(());
         }
         let action = self.processes.handle(&call).or_else(|| self.answer(&call))?;
         match action {
+            Action::Changed => {}
             Action::Return(value) => {
                 (registers.orig_rax, registers.rax) = (u64::MAX, value);
                 ptrace::setregs(thread.0, registers).ok()?;
@@ -432,7 +465,11 @@ impl Tracer {
         if call.number == libc::SYS_io_setup {
             return Some(Action::fail(Errno::NOSYS));
         }
-        (self.clock.handle(call))
+        let for_time = match &mut self.timers {
+            Some(timers) => timers.handle(call, &mut self.clock.rows, &mut self.processes.family),
+            None => self.clock.handle(call),
+        };
+        for_time
             .or_else(|| self.devices.handle(call, &mut self.streams, &mut self.processes.family))
             .or_else(|| self.answer_as_user(call))
             .or_else(|| self.network.handle(call))
@@ -448,12 +485,17 @@ impl Tracer {
     }
 
     fn answer_for_file(&mut self, call: &SystemCall) -> Option<Action> {
+        let time = self.file_time();
         let find_viewer = || {
             let users = self.users.as_ref()?;
             let ids = users.of(call.thread, &mut self.processes.family).effective();
             Some(Viewer { ids, changes: users.changes })
         };
-        self.attributes.handle(call, self.clock.file_time(), find_viewer)
+        self.attributes.handle(call, time, find_viewer)
+    }
+
+    fn file_time(&self) -> Option<Duration> {
+        self.timers.as_ref().map_or_else(|| self.clock.file_time(), Timers::file_time)
     }
 
     fn finish_call(&mut self, thread: Thread, after: AfterCall) -> Option<()> {
@@ -484,9 +526,7 @@ impl Tracer {
             (AfterCall::Peer { address, length_at }, _) => {
                 self.users.as_ref()?.show_peer(thread, address, length_at)
             }
-            (AfterCall::Stat(stat), _) => {
-                self.attributes.edit(thread, stat, self.clock.file_time())
-            }
+            (AfterCall::Stat(stat), _) => self.attributes.edit(thread, stat, self.file_time()),
             (AfterCall::Listing(address), Some(length)) => {
                 listings::sort_piece(thread, address, length)
             }
@@ -497,7 +537,8 @@ impl Tracer {
 /// Traces a child that runs [`check_from_inside`].
 pub(super) fn probe(mut child: Command) -> io::Result<()> {
     let mut child = child.stdout(Stdio::piped()).spawn()?;
-    let mut tracer = Tracer::seize(child.id().cast_signed(), TracedProgram::default(), None)?;
+    let mut tracer =
+        Tracer::seize(child.id().cast_signed(), TracedProgram::default(), TimeFiles::default())?;
     (tracer.init, tracer.is_running) = (0, true);
     tracer.on_message(GuardMessage::Start(Some([0; 32])));
     tracer.on_message(GuardMessage::Begin(Digest::ZERO, UnixMillis(0)));

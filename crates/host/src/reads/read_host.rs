@@ -7,7 +7,7 @@
 use super::read_batch::{Answers, answer_all};
 use crate::{
     CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
-    program::{Program, ProgramPlan, remove_written},
+    program::{Mechanism, Program, ProgramPlan, remove_written},
     route,
     status::first_instance::{FirstInstance, Start},
 };
@@ -155,6 +155,12 @@ impl<D: Disk> Follower<D> {
             else {
                 return;
             };
+            if start.plan.rules().has(Mechanism::Timers) {
+                // A read would move the clock, so all are ordered.
+                ReadHost::remove_files(&start.plan);
+                drop(state.wait_for(|published| !is_same(published.0.as_ref(), &start)).await);
+                continue;
+            }
             let home = read_home(&start.plan);
             let notices = start.plan.notices.shared();
             let mut program =

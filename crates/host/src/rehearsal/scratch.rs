@@ -167,6 +167,9 @@ impl<D: Disk> Stage for Scratch<'_, D> {
             if let Some(pause) = lessons.pause_before(&call) {
                 sleep(pause).await;
             }
+            if lessons.pacing.has_differed() {
+                program.replay_in_real_time();
+            }
             client.announce(program, &call).await;
             let answer = client.call_scaled(&call, REPLAY_TIMEOUT_FACTOR).await;
             let answer = answer.map_err(|error| doubt(format!("at entry {entry}, {error}")))?;

@@ -10,7 +10,7 @@ use crate::{
     call::instance::ServiceInstance,
     layer2::Unbatcher,
     program::{
-        Program, ProgramError, ProgramPlan,
+        Mechanism, Program, ProgramError, ProgramPlan,
         files::can_clone,
         states::{StartPoint, StrandedFiles, served::ServedFiles},
     },
@@ -97,9 +97,11 @@ impl OwnProgram {
 
     /// Returns the rule of the version that was started last.
     pub(crate) fn harmless_reads(&self) -> HarmlessReads {
-        if self.has_layer2 {
+        let rules = self.process.plan().rules();
+        // Under `timers`, every call moves the clock.
+        if self.has_layer2 || rules.has(Mechanism::Timers) {
             HarmlessReads::None
-        } else if self.process.plan().rules().edition < 2 {
+        } else if rules.edition < 2 {
             HarmlessReads::All
         } else {
             HarmlessReads::Promised {

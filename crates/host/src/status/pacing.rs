@@ -32,6 +32,10 @@ impl Pacing {
         }
     }
 
+    pub(crate) fn has_differed(&self) -> bool {
+        !self.differed.is_empty()
+    }
+
     pub(crate) fn note_answer(&mut self, call: &Call, now: Instant) {
         if !is_read_only(&call.request) {
             self.write = Some((call.index, call.time, now));

@@ -14,6 +14,7 @@ mod sequencer;
 mod settling;
 mod site;
 mod stops;
+mod timers;
 mod tokens;
 mod traced;
 
@@ -97,6 +98,15 @@ const TESTS: &[(&str, fn())] = &tests! {
     stops::an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it
     settling::work_after_a_response_gets_the_time_of_its_own_request
     settling::a_process_that_spins_is_named_and_stops_no_request
+    timers::each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_clock_file
+    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_python
+    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_node
+    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_go
+    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_java
+    timers::a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save
+    timers::a_long_poll_is_named_and_moves_the_clock_no_faster_than_real_time
+    timers::timers_still_fire_beside_a_thread_that_spins
+    timers::a_timer_that_ends_the_program_is_named_and_keep_killed_keeps_its_files
     a_daemon_gets_its_signal_after_the_program_has_exited
     replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
     the_layer_goes_on_until_a_missing_version_arrives

@@ -9,7 +9,7 @@ use quorate_testing::skip;
 use std::{collections::BTreeSet, fs, process::Command};
 
 /// Runs a compiler. Returns false if it is not installed.
-fn build(compiler: &mut Command) -> bool {
+pub(crate) fn build(compiler: &mut Command) -> bool {
     let status = compiler.status();
     if status.is_err() {
         skip(format!("{} is missing", compiler.get_program().display()));

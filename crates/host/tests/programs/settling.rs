@@ -71,7 +71,7 @@ pub(crate) fn a_process_that_spins_is_named_and_stops_no_request() {
     let notices = NoticeBoard::default();
     crate::block_on(async {
         let Some((mut program, mut client)) = start(&site, &notices).await else { return };
-        program.set_call_timeout(Duration::from_millis(100));
+        program.set_call_timeout(Duration::from_millis(100)).await;
         for second in 2_000_000_000..2_000_000_100 {
             program.begin_request(UnixMillis(second * 1000), Digest::ZERO).await;
             ask(&mut client, "spin\n");

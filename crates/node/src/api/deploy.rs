@@ -65,12 +65,8 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
         let detail = "with layer 2, the policy fixes the interval; omit --checkpoint-entries";
         return Err(Refusal::new(400, "deploy-malformed", detail));
     }
-    if has_layer2 && (rules.dump.is_some() || !rules.with.is_empty()) {
-        return Err(Refusal::new(
-            400,
-            "deploy-malformed",
-            "layer 2 takes neither --dump nor --with",
-        ));
+    if has_layer2 && let Err(reason) = rules.check_layer2() {
+        return Err(Refusal::new(400, "deploy-malformed", reason));
     }
     quorate_host::BodyRules::new(&rules.replace.unwrap_or_default())
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;

@@ -50,16 +50,16 @@ pub(super) enum Cause {
 // The advice for a difference that the checks of timing found.
 const AFTER_PAUSE: &str = "\
     likely cause: a timer or a monotonic clock. Instance 1 waited between requests, which a \
-    replay does not, so a restart would fail. Fix: switch off background jobs, and check expiry \
-    by the wall clock";
+    replay does not, so a restart would fail. Fix: add `timers` to --agree, or switch off \
+    background jobs and check expiry by the wall clock";
 const AFTER_SLOW_START: &str = "\
     likely cause: a timer or a race during the start. Instance 1 started slowly, so a restart on \
     a busy machine would fail. Fix: finish starting before listening, or use --ready-output, and \
     keep nothing that depends on how long the start took";
 const AFTER_BOTH: &str = "\
     likely cause: a timer, a monotonic clock or racing threads. It showed after a pause and \
-    after a slow start, so a restart would fail. Fix: switch off background jobs, and measure \
-    time by the wall clock";
+    after a slow start, so a restart would fail. Fix: add `timers` to --agree, or switch off \
+    background jobs and measure time by the wall clock";
 
 impl Cause {
     /// Returns the likely cause and its fix as one line, without a final full stop.

@@ -171,6 +171,13 @@ impl Report {
             || self.findings.iter().any(|finding| finding.cause == Cause::Pause)
     }
 
+    pub(super) fn may_depend_on_timers(&self) -> bool {
+        let is_timed = |finding: &Finding| {
+            [Cause::SlowStart, Cause::Timing, Cause::Background].contains(&finding.cause)
+        };
+        self.may_race_with_requests() || self.findings.iter().any(is_timed)
+    }
+
     pub(super) fn may_depend_on_addresses(&self) -> bool {
         let is_timed = |it: &Finding| matches!(it.cause, Cause::Pause | Cause::SlowStart);
         self.has_unexplained() && !self.has_other_status() && !self.findings.iter().any(is_timed)

@@ -38,6 +38,8 @@ enum Guess {
     StartWait,
     /// Some programs go on working after a response.
     Settle,
+    /// Some programs expire values, or save them, from a timer.
+    Timers,
     /// Generators may mix addresses into their seeds. This eases exploits, so it comes last.
     FixedAddresses,
 }
@@ -68,11 +70,14 @@ impl Attempt {
         self.report.is_clean() || has_got_further || has_fewer
     }
 
+    fn loses_data(&self) -> bool {
+        matches!(&self.checkpoints, Some(Err(problem)) if problem.code == "answers-differ")
+    }
+
     /// Returns a warning if the program has several workers, and may keep state in their memory.
     pub(super) fn workers_warning(&self) -> Option<String> {
-        let forgets =
-            matches!(&self.checkpoints, Some(Err(problem)) if problem.code == "answers-differ");
-        let (workers, may_keep_state) = (self.seen.workers, forgets || !self.report.is_clean());
+        let workers = self.seen.workers;
+        let may_keep_state = self.loses_data() || !self.report.is_clean();
         if workers < 2 || !may_keep_state {
             return None;
         }
@@ -98,7 +103,8 @@ impl Search<'_> {
         settings: Settings,
     ) -> Result<(Attempt, Option<Attempt>), Failure> {
         let (first, mut best) = (self.attempt(settings).await?, None);
-        let mut guesses = vec![Guess::StartWait, Guess::Settle, Guess::FixedAddresses];
+        let mut guesses =
+            vec![Guess::StartWait, Guess::Settle, Guess::Timers, Guess::FixedAddresses];
         for _ in 0..ATTEMPTS_MAX {
             let last = best.as_ref().unwrap_or(&first);
             let Some((settings, guess)) = last.next_settings(&mut guesses) else { break };
@@ -116,7 +122,25 @@ impl Search<'_> {
                 }
             }
         }
-        Ok((first, best))
+        let saved = self.save_with_timers(best.as_ref().unwrap_or(&first)).await;
+        Ok((first, saved.or(best)))
+    }
+
+    /// Returns an attempt with `timers`, if only they keep a checkpoint from losing data.
+    async fn save_with_timers(&self, last: &Attempt) -> Option<Attempt> {
+        let mut settings = last.settings.clone();
+        if !last.loses_data() || !settings.add_mechanisms(&[Mechanism::Timers].into()) {
+            return None;
+        }
+        self.progress(&format!("trying {}", settings.options().unwrap_or_default()));
+        let is_safe = |attempt: &Attempt| matches!(attempt.checkpoints, Some(Ok(())));
+        // Most such programs keep their state in memory, which a short attempt shows.
+        let short = Search { pause: Duration::ZERO, ..*self };
+        let attempt = short.attempt(settings.clone()).await.ok().filter(is_safe)?;
+        if self.pause.is_zero() {
+            return Some(attempt);
+        }
+        self.attempt(settings).await.ok().filter(is_safe)
     }
 
     /// Whether an attempt without findings may only have won a race in the check that `failed`.
@@ -185,9 +209,7 @@ impl Search<'_> {
                 checkpoints =
                     checkpoint::check(&launcher, &mut settings, &calls, &expected, &mut notes)
                         .await;
-                let longer =
-                    if seconds > 0 { format!(" of more than {seconds} s") } else { String::new() };
-                notes.push(format!("timers{longer} were not checked; see --pause"));
+                notes.extend(unchecked_timers(&settings, seconds));
             }
         }
         notes.extend(settings.drop_version_headers(&expected));
@@ -211,6 +233,14 @@ impl Search<'_> {
             has_paused,
         })
     }
+}
+
+fn unchecked_timers(settings: &Settings, seconds: u64) -> Option<String> {
+    if settings.spec()?.rules().has(Mechanism::Timers) {
+        return None;
+    }
+    let longer = if seconds > 0 { format!(" of more than {seconds} s") } else { String::new() };
+    Some(format!("timers{longer} were not checked; see --pause"))
 }
 
 /// Switches checkpoints on or off. An interval that the user chose stays, if they are safe.
@@ -275,6 +305,9 @@ impl Attempt {
             Guess::StartWait => report.may_be_early() && next.add_start_wait(&self.seen),
             Guess::Settle => {
                 report.may_race_with_requests() && next.add_mechanisms(&[Mechanism::Settle].into())
+            }
+            Guess::Timers => {
+                report.may_depend_on_timers() && next.add_mechanisms(&[Mechanism::Timers].into())
             }
             Guess::FixedAddresses => {
                 report.may_depend_on_addresses()

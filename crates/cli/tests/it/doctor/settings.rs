@@ -55,16 +55,24 @@ fn what_no_setting_removes_is_reported_with_the_settings_that_helped() {
 }
 
 #[test]
-fn a_program_whose_replay_differs_after_a_pause_is_not_approved() {
+fn a_program_whose_replay_differs_after_a_pause_gets_the_mechanism_timers() {
+    if !crate::machine::require(&[Mechanism::Offline, Mechanism::Timers]) {
+        return;
+    }
     let Some(found) = check("", &["/issue", "/expired"], "5") else { return };
-    assert!(found["command"].is_null() && found["findings"][0]["cause"] == "pause", "{found}");
+    assert_eq!(found["findings"][0]["cause"], "pause", "{found}");
+    assert!(found["command"].to_string().contains("timers"), "{found}");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_program_whose_replay_differs_after_a_slow_start_is_not_approved_slow() {
+fn a_program_whose_replay_differs_after_a_slow_start_gets_timers_slow() {
+    if !crate::machine::require(&[Mechanism::Offline, Mechanism::Timers]) {
+        return;
+    }
     let Some(found) = check("LOADING=100", &["/was-slow"], "20") else { return };
-    assert!(found["command"].is_null() && found["findings"][0]["cause"] == "slow-start", "{found}");
+    assert_eq!(found["findings"][0]["cause"], "slow-start", "{found}");
+    assert!(found["command"].to_string().contains("timers"), "{found}");
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub enum Mechanism {
     Go,
     /// A request waits until all threads have finished the last one's work.
     Settle,
+    /// All clocks show the log's time, and timers fire by it.
+    Timers,
 }
 
 impl Mechanism {
@@ -41,7 +43,7 @@ impl Mechanism {
     /// The mechanisms that edit a language's runtime. They need [`Self::Trace`].
     pub const RUNTIMES: [Self; 2] = [Self::Java, Self::Go];
 
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Trace,
         Self::Namespaces,
         Self::FixedAddresses,
@@ -49,6 +51,7 @@ impl Mechanism {
         Self::Java,
         Self::Go,
         Self::Settle,
+        Self::Timers,
     ];
 
     /// Returns the name for `--agree`.
@@ -62,6 +65,7 @@ impl Mechanism {
             Self::Java => "java",
             Self::Go => "go",
             Self::Settle => "settle",
+            Self::Timers => "timers",
         }
     }
 
@@ -74,7 +78,18 @@ impl Mechanism {
     /// Returns every set of mechanisms.
     pub(crate) fn combinations() -> impl Iterator<Item = BTreeSet<Self>> {
         let chosen = |bits: u8| Self::ALL.into_iter().filter(move |it| bits >> *it as u8 & 1 == 1);
-        (0..1 << Self::ALL.len()).map(move |bits| chosen(bits).collect())
+        let all = (0..=u8::MAX).map(move |bits| BTreeSet::from_iter(chosen(bits)));
+        all.filter(|set| Self::complete(set.clone()) == *set)
+    }
+
+    /// Adds the mechanisms that others include.
+    #[must_use]
+    pub fn complete(mut all: BTreeSet<Self>) -> BTreeSet<Self> {
+        // A wait for another machine would look like rest.
+        if all.contains(&Self::Timers) {
+            all.extend([Self::Settle, Self::Offline]);
+        }
+        all
     }
 
     /// Returns what a program loses without the mechanism.
@@ -91,6 +106,7 @@ impl Mechanism {
             Self::Java => "Java's session ids and generators differ between instances",
             Self::Go => "Go's expiry checks and the order of its maps differ between instances",
             Self::Settle => "work after a response races with the next request",
+            Self::Timers => "timers fire between other requests in each instance and replay",
         }
     }
 
@@ -115,6 +131,7 @@ impl Mechanism {
             Self::FixedAddresses => "allow the system call personality in the container or unit",
             Self::Offline => "use Linux 6.7 or later, with Landlock",
             Self::Settle => "use a kernel with CONFIG_SCHED_INFO, _PROC_CHILDREN and _KALLSYMS",
+            Self::Timers => "use a kernel with CONFIG_CHECKPOINT_RESTORE",
         }
     }
 }

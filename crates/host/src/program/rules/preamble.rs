@@ -219,6 +219,7 @@ impl Preamble {
                 }
             }
         }
+        rules.mechanisms = rules.mechanisms.map(Mechanism::complete);
         Ok(rules)
     }
 
@@ -279,7 +280,10 @@ impl Preamble {
         if self.has(Mechanism::Settle)
             && (!self.has(Mechanism::Trace) || self.edition < Behaviour::EDITION)
         {
-            return Err("`settle` needs the mechanism `trace` in --agree, and edition 4");
+            return Err("`settle` and `timers` need `trace` in --agree, and edition 4");
+        }
+        if self.mechanisms.clone().map(Mechanism::complete) != self.mechanisms {
+            return Err("`timers` needs `settle` and `offline`");
         }
         if self.user().is_some() && !Behaviour::of(self).has_users {
             return Err("--user needs edition 4");
@@ -302,6 +306,17 @@ impl Preamble {
         Ok(())
     }
 
+    /// Checks that a version with these rules can run on a chain with a layer 2.
+    pub fn check_layer2(&self) -> Result<(), &'static str> {
+        if self.dump.is_some() || !self.with.is_empty() {
+            return Err("layer 2 takes neither --dump nor --with");
+        }
+        if self.has(Mechanism::Timers) {
+            return Err("layer 2 does not take the mechanism `timers`");
+        }
+        Ok(())
+    }
+
     /// Sets the program's own ports, in the one form in which they are stored.
     #[must_use]
     pub fn with_own_ports(self, ports: BTreeSet<u16>) -> Self {
@@ -317,7 +332,7 @@ impl Preamble {
     /// Sets the mechanisms and the body rules, in the one form in which they are stored.
     #[must_use]
     pub fn with(self, mechanisms: BTreeSet<Mechanism>, replace: Vec<BodyRule>) -> Self {
-        let mechanisms = Some(mechanisms).filter(|it| !it.is_empty());
+        let mechanisms = Some(Mechanism::complete(mechanisms)).filter(|it| !it.is_empty());
         Self { mechanisms, replace: Some(replace).filter(|it| !it.is_empty()), ..self }
     }
 
@@ -401,9 +416,19 @@ mod tests {
             Preamble::of_names(&names).unwrap().check()
         };
         assert_eq!(check("trace Settle edition-4"), Ok(()));
-        for names in ["settle edition-4", "trace settle edition-3"] {
-            assert!(check(names).unwrap_err().starts_with("`settle` needs"), "{names}");
+        assert_eq!(check("trace timers edition-4"), Ok(()));
+        for names in ["settle edition-4", "trace settle edition-3", "trace timers edition-3"] {
+            assert!(check(names).unwrap_err().contains("need `trace`"), "{names}");
         }
+    }
+
+    #[test]
+    fn timers_include_what_they_need_and_layer_2_refuses_them() {
+        let rules = Preamble::NEWEST.with([Mechanism::Trace, Mechanism::Timers].into(), Vec::new());
+        assert!(rules.has(Mechanism::Settle) && rules.has(Mechanism::Offline));
+        assert!(rules.check_layer2().unwrap_err().contains("`timers`"));
+        let mechanisms = Some([Mechanism::Trace, Mechanism::Timers].into());
+        assert!(Preamble { mechanisms, ..rules }.check().is_err());
     }
 
     #[test]

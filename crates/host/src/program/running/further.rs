@@ -5,6 +5,8 @@
 use super::{
     IMAGE_REST, IMAGE_SETTLE_TIMEOUT, idle,
     part::{PreparedPart, RunningPart},
+    timed,
+    timeline::with_timers,
 };
 use crate::{
     agreed::AgreedValues,
@@ -72,10 +74,25 @@ impl FurtherImages {
         let real_ports = ports.own_exposed.clone();
         prepared.network_of = self.first_guard();
         let deadline = Instant::now() + plan.start_timeout;
+        let timeline = prepared.timeline.clone();
         let running = prepared.start(ports, false).await?;
         let guard = running.guard.pid().unwrap_or_default();
         self.0.push(running);
-        while !is_listening(guard, &real_ports) {
+        let listens = || is_listening(guard, &real_ports);
+        let started = self.wait_until(listens, &plan, deadline);
+        with_timers(timeline.clone(), || !listens(), started).await?;
+        idle::wait_until_rested(guard, IMAGE_REST, IMAGE_SETTLE_TIMEOUT).await;
+        timed::finish_start(timeline.as_ref(), Duration::ZERO).await;
+        Ok(())
+    }
+
+    async fn wait_until(
+        &mut self,
+        listens: impl Fn() -> bool,
+        plan: &ProgramPlan,
+        deadline: Instant,
+    ) -> Result<(), ProgramError> {
+        while !listens() {
             self.try_wait().map_or(Ok(()), Err)?;
             if let Some(last) = self.0.last().filter(|_last| Instant::now() >= deadline) {
                 return Err(ProgramError::NotListening {
@@ -88,12 +105,15 @@ impl FurtherImages {
             }
             sleep(POLL_PERIOD).await;
         }
-        idle::wait_until_rested(guard, IMAGE_REST, IMAGE_SETTLE_TIMEOUT).await;
         Ok(())
     }
 
     pub(super) fn guards(&self) -> impl Iterator<Item = u32> {
         self.0.iter().filter_map(|image| image.guard.pid())
+    }
+
+    pub(super) fn parts(&self) -> &[RunningPart] {
+        &self.0
     }
 
     /// Returns the guard that has made the network of a sealed program.
@@ -172,7 +192,7 @@ async fn has_ended(image: &mut RunningPart, is_live: bool) -> bool {
 
 /// Whether a process listens on one of these ports, in a guard's network. The tables begin with the
 /// listeners.
-fn is_listening(guard: u32, ports: &[u16]) -> bool {
+pub(super) fn is_listening(guard: u32, ports: &[u16]) -> bool {
     let listening_port = |line: String| {
         let mut fields = line.split_whitespace();
         let (_address, port) = fields.nth(1)?.rsplit_once(':')?;

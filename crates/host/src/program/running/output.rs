@@ -1,11 +1,14 @@
 //! Keeps the end of a program's output, in a file and in memory.
 
 use crate::program::{Notice, NoticeBoard, plan::readiness::TextSearch};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use quorate_system::locked;
+use rustix::io::ioctl_fionread;
 use std::{
     collections::VecDeque,
     fs::{self, File},
     io::{self, PipeReader, Read as _, Write as _},
+    os::fd::AsFd as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     thread::{self, JoinHandle, sleep},
@@ -25,8 +28,38 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 /// The handle of a thread that reads a program's output.
 #[derive(Debug)]
 pub struct ProgramOutput {
-    tail: Arc<Mutex<OutputTail>>,
+    probe: OutputProbe,
     follower: JoinHandle<()>,
+}
+
+/// Shows how far a program's output has been read.
+#[derive(Clone, Debug)]
+pub(super) struct OutputProbe {
+    pipe: Arc<PipeReader>,
+    /// Its lock is held during each read, so bytes are either here or in the pipe.
+    tail: Arc<Mutex<OutputTail>>,
+}
+
+impl OutputProbe {
+    pub(super) fn is_drained(&self) -> bool {
+        ioctl_fionread(&*self.pipe).unwrap_or(0) == 0
+    }
+
+    /// Returns whether the text is certainly not among what the program has written so far.
+    pub(super) fn lacks_text(&self) -> bool {
+        let tail = locked(&self.tail);
+        self.is_drained() && !tail.search.has_found()
+    }
+
+    /// Waits for more output, and adds it to the tail. Returns its length, or 0 at the end.
+    fn read(&self, bytes: &mut [u8]) -> io::Result<usize> {
+        let mut sources = [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)];
+        while poll(&mut sources, PollTimeout::NONE) == Err(nix::Error::EINTR) {}
+        let mut tail = locked(&self.tail);
+        let length = (&*self.pipe).read(bytes)?;
+        tail.push(bytes.get(..length).unwrap_or_default());
+        Ok(length)
+    }
 }
 
 impl ProgramOutput {
@@ -37,35 +70,38 @@ impl ProgramOutput {
 
     /// Like [`Self::follow`], and also searches the output for `text` and for notices.
     pub(crate) fn follow_and_search(
-        mut pipe: PipeReader,
+        pipe: PipeReader,
         path: PathBuf,
         text: &str,
         notices: NoticeBoard,
     ) -> io::Result<Self> {
         let search = TextSearch::new(text);
         let tail = Arc::new(Mutex::new(OutputTail { search, notices, ..OutputTail::default() }));
-        let shared = Arc::clone(&tail);
+        let probe = OutputProbe { pipe: Arc::new(pipe), tail };
+        let shared = probe.clone();
         let mut file = LogFile::open(path);
         let follower = thread::Builder::new().name("output".into()).spawn(move || {
             let mut bytes = [0; 8192];
             // Reading continues if the file fails, because a full pipe would block the program.
-            while let Ok(length @ 1..) = pipe.read(&mut bytes) {
-                let read = bytes.get(..length).unwrap_or_default();
-                locked(&shared).push(read);
-                file.write(read);
+            while let Ok(length @ 1..) = shared.read(&mut bytes) {
+                file.write(bytes.get(..length).unwrap_or_default());
             }
         })?;
-        Ok(Self { tail, follower })
+        Ok(Self { probe, follower })
+    }
+
+    pub(super) fn probe(&self) -> OutputProbe {
+        self.probe.clone()
     }
 
     /// Returns whether the output has contained the text.
     pub(crate) fn has_found_text(&self) -> bool {
-        locked(&self.tail).search.has_found()
+        locked(&self.probe.tail).search.has_found()
     }
 
     /// Returns the last lines so far.
     pub fn last_lines(&self) -> String {
-        locked(&self.tail).text()
+        locked(&self.probe.tail).text()
     }
 
     /// Returns the last lines of a program that has exited, after waiting briefly for the rest.

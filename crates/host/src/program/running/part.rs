@@ -1,13 +1,17 @@
 //! Starts and stops one sandbox of a program, with its guard.
 
-use super::{idle, output::ProgramOutput};
+use super::{
+    idle,
+    output::ProgramOutput,
+    timeline::{Timeline, with_timers},
+};
 use crate::{
     agreed::{self, AgreedError, PreparedCommand},
     program::{
         Author, DumpRules, DumpScript, FilesError, Mechanism, Preamble, ProgramError, ProgramPlan,
         clock_file::ClockFile,
         files,
-        messages::{GuardMessage, TracedProgram},
+        messages::{GuardMessage, TimerPaths, TracedProgram},
         plan::InheritedFiles,
         port::ProgramPorts,
         preload,
@@ -19,6 +23,7 @@ use crate::{
             stop::Stopped,
         },
         states::folder,
+        timer_file::TimerFile,
         versions::{
             PreparedInputs,
             image::{
@@ -70,6 +75,8 @@ pub(super) struct PreparedPart {
     pub(super) part: Part,
     /// If the program is sealed, the guard whose network this part joins.
     pub(super) network_of: Option<u32>,
+    /// `None` without the mechanism `timers`.
+    pub(super) timeline: Option<Timeline>,
     command: PreparedCommand,
 }
 
@@ -82,7 +89,9 @@ pub(super) struct RunningPart {
     pub(super) output: ProgramOutput,
     pub(super) is_traced: bool,
     lock: PathBuf,
-    clock_file: Option<ClockFile>,
+    /// A timeline takes it.
+    pub(super) clock_file: Option<ClockFile>,
+    timeline: Option<Timeline>,
     outside_writes: Option<OutsideWrites>,
     _ports: ProgramPorts,
     _system_watch: Option<std::sync::mpsc::Sender<()>>,
@@ -178,7 +187,7 @@ impl Part {
             command.variables.push(("QUORATE_STATE_FOLDERS", self.list_state_folders()));
         }
         command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
-        Ok(PreparedPart { part: self, network_of: None, command })
+        Ok(PreparedPart { part: self, network_of: None, timeline: None, command })
     }
 
     /// The interpreter is named, because the data folder may forbid executing files.
@@ -210,14 +219,23 @@ impl PreparedPart {
     ) -> Result<RunningPart, ProgramError> {
         let plan = &self.part.plan;
         let messages = plan.tracer_start(is_worker)?;
-        let mut running = self.spawn(ports).map_err(|error| plan.start_error(&error))?;
+        let mut running =
+            self.spawn_timed(ports).await.map_err(|error| plan.start_error(&error))?;
         for message in messages {
             running.tell_tracer(message).await;
         }
         Ok(running)
     }
 
-    fn spawn(&self, claimed: ProgramPorts) -> io::Result<RunningPart> {
+    async fn spawn_timed(&self, ports: ProgramPorts) -> io::Result<RunningPart> {
+        let Some(timeline) = &self.timeline else { return self.spawn(ports, None) };
+        let timer_file = TimerFile::create()?;
+        let mut running = self.spawn(ports, Some(timer_file.paths()))?;
+        timeline.lock().await.add(&mut running, timer_file)?;
+        Ok(running)
+    }
+
+    fn spawn(&self, claimed: ProgramPorts, timers: Option<TimerPaths>) -> io::Result<RunningPart> {
         let Part { plan, image, script, .. } = &self.part;
         let image = image.as_ref();
         let rules = plan.rules();
@@ -248,6 +266,7 @@ impl PreparedPart {
             announces_end: self.part.is_further() && script.is_none(),
             folders,
             clock_file: clock_file.as_ref().map(ClockFile::path),
+            timers,
             opened: system_watch.is_some().then(|| files::opened(&plan.home)),
             ..plan.traced(image)
         });
@@ -278,6 +297,7 @@ impl PreparedPart {
             is_traced,
             lock: files::lock(&plan.home),
             clock_file,
+            timeline: self.timeline.clone(),
             outside_writes: image.map(watch_outside),
             _ports: claimed,
             _system_watch: system_watch,
@@ -333,6 +353,9 @@ impl ProgramPlan {
             prepared = prepared.under_tracer(&seen);
             if rules.edition >= 3 {
                 agreed::use_traced_databases(&folder).map_err(FilesError::at(&folder))?;
+            }
+            if rules.has(Mechanism::Timers) {
+                agreed::use_timed_clocks(&folder).map_err(FilesError::at(&folder))?;
             }
         } else if rules.edition > 0 {
             let [folder, seen] = [&self.home, self.seen_home()].map(files::temporary);
@@ -433,7 +456,8 @@ impl RunningPart {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         // The write fails only if the guard has exited already.
         let _ = self.guard.write_input(&GuardMessage::Save { grace_ms }.encode()).await;
-        self.guard.stop_guard(STOP_TIMEOUT + grace).await;
+        let stopped = self.guard.stop_guard(STOP_TIMEOUT + grace);
+        with_timers(self.timeline.clone(), || true, stopped).await;
         self.outcome()
     }
 

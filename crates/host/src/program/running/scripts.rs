@@ -1,6 +1,6 @@
 //! Runs a program's dump scripts, each once and in the sandbox of its image.
 
-use super::{Program, part::Part};
+use super::{Program, part::Part, timeline::with_timers};
 use crate::{
     program::{
         DumpRules, FilesError, Preamble, ProgramError, ProgramPlan, ScriptFailure, files,
@@ -82,12 +82,15 @@ impl Program {
         let script = ProgramVersions::beside(&self.plan.home).read_script(hash)?;
         let run = part.with_script(script, verb);
         let prepare = move |plan: &ProgramPlan| Ok((run.prepare()?, plan.script_timeout()));
-        let (prepared, limit) = self.in_background(prepare).await?;
+        let (mut prepared, limit) = self.in_background(prepare).await?;
         let ports = ProgramPorts::claim(&self.plan.rules(), false);
         let ports = ports.map_err(|error| self.plan.start_error(&error))?;
         let file_times = self.plan.watch_times(self.plan.start_time());
+        let timeline = self.plan.timeline();
+        prepared.timeline.clone_from(&timeline);
         let mut running = prepared.start(ports, false).await?;
-        let is_late = timeout(limit, running.guard.wait()).await.is_err();
+        let is_late =
+            timeout(limit, with_timers(timeline, || true, running.guard.wait())).await.is_err();
         running.stop().await;
         let (stopped, output) = running.outcome();
         drop(running);

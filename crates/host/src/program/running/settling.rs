@@ -1,6 +1,7 @@
 //! The mechanism `settle`: a request waits until the program has finished the last one's work.
 
-use crate::program::threads::Threads;
+use super::{output::OutputProbe, part::RunningPart};
+use crate::program::{Notice, NoticeBoard, threads::Threads};
 use std::time::Duration;
 use tokio::{
     task::spawn_blocking,
@@ -55,31 +56,67 @@ impl Timeout {
 #[derive(Debug)]
 pub(super) struct Settler {
     threads: Threads,
+    /// A thread that waits for room in one of these pipes does not rest.
+    outputs: Vec<OutputProbe>,
     timeout: Timeout,
     pub(super) call_timeout: Duration,
+    pub(super) notices: NoticeBoard,
 }
 
 impl Settler {
-    pub(super) fn of_guards(guards: impl Iterator<Item = u32>) -> Self {
-        let threads = Threads::below(guards.map(u32::cast_signed));
-        Self { threads, timeout: Timeout::default(), call_timeout: CALL_TIMEOUT }
+    pub(super) fn new(notices: NoticeBoard) -> Self {
+        Self {
+            threads: Threads::new(),
+            outputs: Vec::new(),
+            timeout: Timeout::default(),
+            call_timeout: CALL_TIMEOUT,
+            notices,
+        }
+    }
+
+    pub(super) fn add(&mut self, part: &RunningPart) {
+        part.guard.pid().into_iter().for_each(|guard| self.threads.add_process(guard));
+        self.outputs.push(part.output.probe());
+    }
+
+    pub(super) fn is_idle(&mut self) -> bool {
+        self.threads.are_idle(|| self.outputs.iter().all(OutputProbe::is_drained))
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.timeout.given_up_at.is_some()
+    }
+
+    pub(super) fn longest_wait(&self) -> Duration {
+        self.call_timeout * SETTLE_FACTOR
     }
 
     /// Returns whether the program is idle.
     pub(super) async fn wait(&mut self) -> bool {
-        let began = Instant::now();
-        let limit = self.timeout.limit(self.call_timeout, began);
-        let mut is_idle = self.threads.are_idle();
-        while !is_idle && began.elapsed() < limit {
-            pause((began.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
-            is_idle = self.threads.are_idle();
+        let limit = self.timeout.limit(self.call_timeout, Instant::now());
+        let is_idle = self.wait_briefly(limit).await;
+        if !is_idle && !self.has_given_up() {
+            self.notices.post(Notice::NeverIdle);
         }
         self.timeout.record(limit, is_idle, Instant::now());
         is_idle
     }
+
+    /// Like [`Self::wait`], but a program may well be busy for longer than this.
+    pub(super) async fn wait_briefly(&mut self, limit: Duration) -> bool {
+        let began = Instant::now();
+        let mut is_idle = self.is_idle();
+        while !is_idle && began.elapsed() < limit {
+            pause_after(began).await;
+            is_idle = self.is_idle();
+        }
+        is_idle
+    }
 }
 
-async fn pause(length: Duration) {
+/// Pauses between two tests of a wait that has begun at this time.
+pub(super) async fn pause_after(began: Instant) {
+    let length = (began.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX);
     if length >= TIMER_PAUSE_MIN {
         return sleep(length).await;
     }

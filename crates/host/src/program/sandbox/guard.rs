@@ -20,8 +20,8 @@ use super::{
     supervisor::{self, Ended, StopRules, supervise},
 };
 use crate::program::{
-    clock_file, messages::TracedProgram, notices::print_line, preload, rules::edition::Behaviour,
-    tracer, versions::image::ImageCommand,
+    clock_file::TimeFiles, messages::TracedProgram, notices::print_line, preload,
+    rules::edition::Behaviour, tracer, versions::image::ImageCommand,
 };
 use nix::sys::personality::{self, Persona};
 use rustix::{
@@ -197,10 +197,8 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     let stopped = match (sandbox, job.traced.clone()) {
         (None, None) => run_to_end(job.prepare_program()?, job.stop_of_program(), job.is_script)?,
         (sandbox, traced) => {
-            // Without the file, the program is slower but gets the same times.
-            let clock =
-                traced.as_ref().and_then(|it| clock_file::inherit(it.clock_file.as_ref()?).ok());
-            let traced = traced.map(|it| (it, clock));
+            let files = traced.as_ref().map(TimeFiles::open).transpose()?;
+            let traced = traced.zip(files);
             sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
             let stop = job.stop_of_init();
             let is_script = job.is_script;

@@ -39,6 +39,8 @@ impl Mechanism {
             (Self::Namespaces, None) => Probe::EqualNamespaces { maps_user },
             (Self::FixedAddresses, _) => Probe::FixedAddresses,
             (Self::Settle, _) => return Ok(threads::why_unseen().map(str::to_owned)),
+            (Self::Timers, _) if fs::exists("/proc/self/timers")? => return Ok(None),
+            (Self::Timers, _) => return Ok(Some("the kernel does not list timers".to_owned())),
             (Self::Offline, _) if KernelFeatures::get()?.limits_ports() => return Ok(None),
             (Self::Offline, _) => return Ok(Some("Landlock cannot limit ports".to_owned())),
         };

@@ -4,6 +4,7 @@
 
 use super::{old_stop::OldStop, ordered_stop, stop::Stopped};
 use crate::program::{
+    clock_file::TimeFiles,
     descendants,
     messages::{GuardMessage, MESSAGE_BYTES, TracedProgram},
     tracer::Tracer,
@@ -21,7 +22,6 @@ use rustix::{
     process::{Pid, WaitOptions, wait},
 };
 use std::{
-    fs::File,
     io::{self, Write as _, stdin},
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
     process::{Child, Command, ExitStatus},
@@ -71,11 +71,11 @@ pub(crate) enum StopRules {
     Old(OldStop),
 }
 
-/// Runs a command, and then kills all its descendants. A traced one may have a clock file.
+/// Runs a command, and then kills all its descendants.
 pub(crate) fn supervise(
     command: Command,
     stop: StopRules,
-    traced: Option<(TracedProgram, Option<File>)>,
+    traced: Option<(TracedProgram, TimeFiles)>,
 ) -> io::Result<Ended> {
     descendants::become_subreaper()?;
     let ended = Supervisor::start(command, stop, traced).and_then(Supervisor::run);
@@ -101,7 +101,7 @@ impl Supervisor {
     fn start(
         mut command: Command,
         stop: StopRules,
-        traced: Option<(TracedProgram, Option<File>)>,
+        traced: Option<(TracedProgram, TimeFiles)>,
     ) -> io::Result<Self> {
         ioctl_fionbio(stdin(), true)?;
         let child = command.spawn().map_err(|error| {
@@ -114,7 +114,7 @@ impl Supervisor {
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK)?;
         let tracer = traced
-            .map(|(program, clock)| Tracer::seize(child.id().cast_signed(), program, clock))
+            .map(|(program, files)| Tracer::seize(child.id().cast_signed(), program, files))
             .transpose()?;
         Ok(Self {
             child,
@@ -211,22 +211,30 @@ impl Supervisor {
     pub(super) fn sleep(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let (pipe, readable) = (stdin(), PollFlags::POLLIN);
         let of_pipe = if self.is_busy { PollFlags::empty() } else { readable };
-        let mut sources =
-            [PollFd::new(self.signals.as_fd(), readable), PollFd::new(pipe.as_fd(), of_pipe)];
+        let orders = self.tracer.as_mut().and_then(Tracer::prepare_sleep);
+        let of_orders = if orders.is_some() { readable } else { PollFlags::empty() };
+        let mut sources = [
+            PollFd::new(self.signals.as_fd(), readable),
+            PollFd::new(orders.unwrap_or(self.signals.as_fd()), of_orders),
+            PollFd::new(pipe.as_fd(), of_pipe),
+        ];
         // A closed pipe is always ready.
-        let count = if self.must_stop { 1 } else { 2 };
+        let count = if self.must_stop { 2 } else { 3 };
         let timeout = timeout.and_then(|it| it.try_into().ok()).unwrap_or(PollTimeout::NONE);
         let is_quiet = match poll(&mut sources[..count], timeout) {
             Err(nix::Error::EINTR) => true,
             ready => ready? == 0,
         };
-        let [has_signal, has_input] = sources.map(|it| it.any() == Some(true));
+        let [has_signal, has_order, has_input] = sources.map(|it| it.any() == Some(true));
         if has_signal && let Some(signal) = self.signals.read_signal()? {
             self.must_stop |= signal.ssi_signo != SIGCHLD as u32 && !self.follows_guard();
         }
         self.is_busy &= !is_quiet;
         if has_input || is_quiet {
             self.read_messages();
+        }
+        if has_order && let Some(tracer) = &mut self.tracer {
+            tracer.serve_order();
         }
         Ok(())
     }

@@ -10,7 +10,8 @@
 //! tracer follows a thread's calls before its clock gains anything. If the thread waits for events
 //! or children meanwhile, its count begins again.
 
-mod rows;
+pub(super) mod logged;
+pub(super) mod rows;
 
 use super::{Action, AfterCall, SystemCall, Thread};
 use crate::program::{
@@ -190,26 +191,12 @@ impl Clock {
 
     fn answer(clock: &mut RequestClock, call: &SystemCall, edition: u8) -> Option<Action> {
         let thread = call.thread;
-        let (is_absolute, written) =
-            (|flags| flags as i32 & libc::TIMER_ABSTIME != 0, Action::Return(0));
+        let is_absolute = |flags| flags as i32 & libc::TIMER_ABSTIME != 0;
         match (call.number, call.arguments) {
-            (libc::SYS_clock_gettime, [_, address, ..]) => {
-                thread.write_words(address, timespec(clock.read(thread))).and(Some(written))
+            (libc::SYS_clock_gettime | libc::SYS_gettimeofday, _) => {
+                answer_read(call, clock.read(thread))
             }
-            (libc::SYS_gettimeofday, [address, zone, ..]) => {
-                let [seconds, nanoseconds] = timespec(clock.read(thread));
-                if zone != 0 {
-                    thread.write_words(zone, [0])?;
-                }
-                thread.write_words(address, [seconds, nanoseconds / 1_000]).and(Some(written))
-            }
-            (libc::SYS_time, [address, ..]) => {
-                let seconds = clock.now(thread).as_secs();
-                if address != 0 {
-                    thread.write_words(address, [seconds])?;
-                }
-                Some(Action::Return(seconds))
-            }
+            (libc::SYS_time, _) => answer_read(call, clock.now(thread)),
             (libc::SYS_clock_nanosleep, [_, flags, address, ..]) if is_absolute(flags) => {
                 let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
                 clock.wait(thread, length, edition);
@@ -321,6 +308,28 @@ impl RequestClock {
             *slept = slept.saturating_add(length).min(self.lease);
         }
     }
+}
+
+/// Answers `clock_gettime`, `gettimeofday` or `time`.
+fn answer_read(call: &SystemCall, time: Duration) -> Option<Action> {
+    let [first, second, ..] = call.arguments;
+    let [seconds, nanoseconds] = timespec(time);
+    match call.number {
+        libc::SYS_clock_gettime => call.thread.write_words(second, [seconds, nanoseconds])?,
+        libc::SYS_gettimeofday => {
+            if second != 0 {
+                call.thread.write_words(second, [0])?;
+            }
+            call.thread.write_words(first, [seconds, nanoseconds / 1_000])?;
+        }
+        _ => {
+            if first != 0 {
+                call.thread.write_words(first, [seconds])?;
+            }
+            return Some(Action::Return(seconds));
+        }
+    }
+    Some(Action::Return(0))
 }
 
 /// Moves a deadline to real time while its call lasts. Also returns the length of the wait.

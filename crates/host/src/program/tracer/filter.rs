@@ -2,12 +2,15 @@
 
 use super::{
     TracedProgram,
-    clock::WALL_CLOCKS,
+    clock::{WALL_CLOCKS, logged::MONOTONIC_CLOCKS},
     devices::{self, RANDOM, UUID},
     kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
     privileges::{ATTRIBUTE_CALLS, TOUCHING_CALLS},
     stopping::STOP_SIGNALS,
+    timers::{
+        FUTEX_COMMAND, FUTEX_WAITS, MISSING_CALLS, TIMEOUT_OPTIONS, TIMEOUTS, TIMER_CALLS, Unit,
+    },
     users::{CHANGING_CALLS, READING_CALLS},
 };
 use crate::program::{preload, rules::edition::Behaviour};
@@ -80,12 +83,10 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     if behaviour.keeps_parents {
         rules.insert(libc::SYS_getppid, Vec::new());
     }
-    let wall_clock = libc::FUTEX_CLOCK_REALTIME.cast_unsigned().into();
-    let has_deadline = vec![
-        SeccompCondition::new(1, Dword, MaskedEq(wall_clock), wall_clock)?,
-        SeccompCondition::new(3, Qword, Ne, 0)?,
-    ];
-    rules.insert(libc::SYS_futex, vec![SeccompRule::new(has_deadline)?]);
+    rules.insert(
+        libc::SYS_futex,
+        futex_waits(libc::FUTEX_CLOCK_REALTIME, &[libc::FUTEX_CLOCK_REALTIME])?,
+    );
     for (call, position) in SENDING_CALLS {
         let mut signals = BTreeSet::from([libc::SIGKILL]);
         if behaviour.ends_in_order {
@@ -120,6 +121,9 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     }
     if behaviour.has_users {
         add_users(&mut rules)?;
+    }
+    if program.timers.is_some() {
+        add_timers(&mut rules)?;
     }
     let (others, chosen) = (SeccompAction::Allow, SeccompAction::Trace(0));
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
@@ -196,4 +200,41 @@ fn add_users(rules: &mut Rules) -> Result<(), BackendError> {
     rules.insert(libc::SYS_prlimit64, vec![sets_limit]);
     stop_at(rules, libc::SYS_prctl, &[(0, libc::PR_SET_KEEPCAPS)])?;
     stop_at(rules, libc::SYS_getsockopt, &[(1, libc::SOL_SOCKET), (2, libc::SO_PEERCRED)])
+}
+
+/// Returns the cases of a `futex` call with a timeout, whose bits in `mask` have such a value.
+fn futex_waits(mask: i32, values: &[i32]) -> Result<Vec<SeccompRule>, BackendError> {
+    let mask = mask.cast_unsigned().into();
+    let case = |value: &i32| {
+        SeccompRule::new(vec![
+            SeccompCondition::new(1, Dword, MaskedEq(mask), value.cast_unsigned().into())?,
+            SeccompCondition::new(3, Qword, Ne, 0)?,
+        ])
+    };
+    values.iter().map(case).collect()
+}
+
+fn add_timers(rules: &mut Rules) -> Result<(), BackendError> {
+    for (call, position, unit, _error) in TIMEOUTS {
+        let has_timeout = match unit {
+            Unit::Milliseconds => vec![
+                SeccompCondition::new(position, Dword, Gt, 0)?,
+                SeccompCondition::new(position, Dword, Lt, 1 << 31)?,
+            ],
+            Unit::Seconds(_) => vec![SeccompCondition::new(position, Qword, Ne, 0)?],
+        };
+        rules.insert(call, vec![SeccompRule::new(has_timeout)?]);
+    }
+    rules.insert(libc::SYS_futex, futex_waits(FUTEX_COMMAND, &FUTEX_WAITS)?);
+    for call in [libc::SYS_clock_gettime, libc::SYS_clock_nanosleep] {
+        rules.remove(&call);
+        for clock in WALL_CLOCKS.into_iter().chain(MONOTONIC_CLOCKS) {
+            stop_at(rules, call, &[(0, clock)])?;
+        }
+    }
+    for option in TIMEOUT_OPTIONS {
+        stop_at(rules, libc::SYS_setsockopt, &[(1, libc::SOL_SOCKET), (2, option)])?;
+    }
+    rules.extend(TIMER_CALLS.into_iter().chain(MISSING_CALLS).map(|call| (call, Vec::new())));
+    Ok(())
 }

@@ -17,7 +17,10 @@ use std::{
 /// Paths are read in aligned pieces of this size, so that no read crosses into a missing page.
 const PIECE_BYTES: u64 = 256;
 
-#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+/// The length of the instruction `syscall`.
+const INSTRUCTION_BYTES: u64 = 2;
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Thread(pub(super) Pid);
 
 impl Thread {
@@ -78,6 +81,36 @@ impl Thread {
     pub(super) fn set_arguments(self, [rdi, rsi, rdx]: [u64; 3]) -> Option<()> {
         let registers = ptrace::getregs(self.0).ok()?;
         ptrace::setregs(self.0, libc::user_regs_struct { rdi, rsi, rdx, ..registers }).ok()
+    }
+
+    /// Sets the registers that hold a call's number and its arguments.
+    pub(super) fn set_call(self, number: libc::c_long, arguments: [u64; 6]) -> Option<()> {
+        let mut registers = ptrace::getregs(self.0).ok()?;
+        Self::put_call(&mut registers, number, arguments);
+        ptrace::setregs(self.0, registers).ok()
+    }
+
+    pub(super) fn put_call(all: &mut libc::user_regs_struct, number: libc::c_long, new: [u64; 6]) {
+        all.orig_rax = number.cast_unsigned();
+        [all.rdi, all.rsi, all.rdx, all.r10, all.r8, all.r9] = new;
+    }
+
+    /// Moves the thread back to the instruction that made the call with these registers.
+    pub(super) fn repeat_call(self, registers: &libc::user_regs_struct) -> Option<()> {
+        let before_call = libc::user_regs_struct {
+            rip: registers.rip.wrapping_sub(INSTRUCTION_BYTES),
+            rax: registers.orig_rax,
+            // The thread is in no call now, so a signal must not restart one.
+            orig_rax: u64::MAX,
+            ..*registers
+        };
+        ptrace::setregs(self.0, before_call).ok()
+    }
+
+    /// Returns the address of a word that a replaced call may use, and what to put back there.
+    pub(super) fn borrow_word(self, stack: u64) -> Option<(u64, [u64; 1])> {
+        // No other thread uses the word below the stack pointer, but its page may not exist yet.
+        [stack.wrapping_sub(8), stack].into_iter().find_map(|at| Some((at, self.read_words(at)?)))
     }
 
     /// Sets what a call returns, at its end.

@@ -1,10 +1,15 @@
 //! Stands in for the tracer on processors where no safe call can skip a system call.
 
 use super::{
+    clock_file::TimeFiles,
     exits::RunningProcess,
     messages::{GuardMessage, TracedProgram},
 };
-use std::{io, os::fd::OwnedFd, process::Command};
+use std::{
+    io,
+    os::fd::{BorrowedFd, OwnedFd},
+    process::Command,
+};
 
 pub(super) enum Tracer {}
 
@@ -12,7 +17,7 @@ impl Tracer {
     pub(super) fn seize(
         _init: i32,
         _program: TracedProgram,
-        _clock_file: Option<std::fs::File>,
+        _files: TimeFiles,
     ) -> io::Result<Self> {
         unsupported()
     }
@@ -20,6 +25,12 @@ impl Tracer {
     pub(super) fn on_message(&mut self, _message: GuardMessage) {}
 
     pub(super) fn on_change(&mut self, _thread: i32, _status: i32) {}
+
+    pub(super) fn prepare_sleep(&mut self) -> Option<BorrowedFd<'_>> {
+        match *self {}
+    }
+
+    pub(super) fn serve_order(&mut self) {}
 
     pub(super) fn begin_stop(&mut self) -> Option<i32> {
         match *self {}

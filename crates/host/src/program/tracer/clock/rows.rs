@@ -1,7 +1,10 @@
 //! Shares each thread's calls and sleeps with the vDSO, through the rows of the clock file.
 
 use super::{SystemCall, Thread, ThreadClock};
-use crate::program::clock_file::{DESCRIPTOR, ROW_BYTES, ROWS, ROWS_AT, nanoseconds};
+use crate::program::{
+    clock_file::{DESCRIPTOR, ROW_BYTES, ROWS, ROWS_AT},
+    timer_file::nanoseconds,
+};
 use std::{
     collections::BTreeMap,
     fs::{File, Metadata},

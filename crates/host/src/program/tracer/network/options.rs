@@ -10,9 +10,6 @@ use nix::sys::ptrace;
 /// `libc` lacks this option on some targets. Since Linux 5.7, it needs no privilege.
 const SO_BINDTOIFINDEX: u32 = 62;
 
-/// The length of the instruction `syscall`.
-const INSTRUCTION_BYTES: u64 = 2;
-
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum SocketOption {
     /// No other machine reaches the socket. Its address stays, because a program can show that in
@@ -48,10 +45,7 @@ impl PostponedCall {
     pub(super) fn set_first(thread: Thread, option: SocketOption) -> Option<Self> {
         let [level, name, value] = option.arguments();
         let registers = ptrace::getregs(thread.0).ok()?;
-        // No other thread uses the word below the stack pointer, but its page may not exist yet.
-        let (at, word) = [registers.rsp.wrapping_sub(8), registers.rsp]
-            .into_iter()
-            .find_map(|at| Some((at, thread.read_words(at)?)))?;
+        let (at, word) = thread.borrow_word(registers.rsp)?;
         thread.write_words(at, [value.into()])?;
         let injected = libc::user_regs_struct {
             orig_rax: libc::SYS_setsockopt.cast_unsigned(),
@@ -71,14 +65,7 @@ impl PostponedCall {
 
     /// Moves the thread back to the instruction that made the call.
     pub(super) fn repeat(&self, thread: Thread) -> Option<()> {
-        let before_call = libc::user_regs_struct {
-            rip: self.registers.rip.wrapping_sub(INSTRUCTION_BYTES),
-            rax: self.registers.orig_rax,
-            // The thread is in no call now, so a signal must not restart one.
-            orig_rax: u64::MAX,
-            ..self.registers
-        };
-        ptrace::setregs(thread.0, before_call).ok()?;
+        thread.repeat_call(&self.registers)?;
         thread.write_words(self.at, self.word)
     }
 }

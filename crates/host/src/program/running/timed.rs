@@ -1,0 +1,80 @@
+//! Runs a program's timers after its start, before each request, and before a stop.
+
+use super::{
+    Program,
+    timeline::{Pace, Timeline},
+};
+use crate::program::{Notice, messages::GuardMessage};
+use quorate_proof::sha256;
+use quorate_types::{Digest, UnixMillis};
+use std::time::Duration;
+
+/// An image often listens while its other servers still start. So its timers run on for this long.
+const START_TIME: Duration = Duration::from_millis(250);
+
+/// For so long, timers run before a stop. Many programs save shortly after a write.
+const STOP_TIME: Duration = Duration::from_secs(5);
+
+/// Runs the timers that follow the start of an image, and this much longer.
+pub(super) async fn finish_start(timeline: Option<&Timeline>, wait: Duration) {
+    if let Some(timeline) = timeline {
+        let mut timers = timeline.lock().await;
+        timers.rest().await;
+        timers.pass(START_TIME + wait).await;
+    }
+}
+
+impl Program {
+    /// Makes a replay wait for each timer as long as a first execution does.
+    pub(crate) fn replay_in_real_time(&mut self) {
+        self.skips_waits = false;
+    }
+
+    /// Returns the timers that have to run during a call that may take this long, if any.
+    pub(crate) fn timers_of_call(&self, timeout: Duration) -> Option<(Timeline, Pace)> {
+        let skips = self.skips_waits && !self.running.as_ref()?.is_live;
+        let pace = if skips { Pace::Skipping(timeout) } else { Pace::Real };
+        Some((self.timeline.clone()?, pace))
+    }
+
+    /// Moves the clock to a request with this seed. Its timers draw from another one.
+    pub(super) async fn catch_up(&mut self, timeline: &Timeline, time: UnixMillis, seed: Digest) {
+        let mut timers = timeline.lock().await;
+        let end = timers.start_of(time);
+        let has_due = timers.has_due(end) && self.try_wait().is_none();
+        if has_due {
+            self.tell_tracers(GuardMessage::Begin(derive(seed, "timers"), time)).await;
+        }
+        let mut file_times = self.running.as_mut().and_then(|running| running.file_times.as_mut());
+        let date_files = |time| {
+            if let Some(file_times) = &mut file_times {
+                file_times.begin_request(time);
+            }
+        };
+        timers.catch_up(end, date_files).await;
+        self.last_seed = seed;
+        self.blame_timers(has_due);
+    }
+
+    /// Runs the timers up to the time of a switch, and a little further.
+    pub(super) async fn run_last_timers(&mut self, time: UnixMillis) {
+        let Some(timeline) = self.timeline.clone() else { return };
+        let seed = derive(self.last_seed, &format!("stop {}", time.0));
+        self.catch_up(&timeline, time, seed).await;
+        let was_running = self.try_wait().is_none();
+        self.tell_tracers(GuardMessage::Begin(seed, time)).await;
+        timeline.lock().await.pass(STOP_TIME).await;
+        self.blame_timers(was_running);
+    }
+
+    /// Names the cause, if the program has ended while only its timers ran.
+    fn blame_timers(&mut self, have_run: bool) {
+        if have_run && self.try_wait().is_some() {
+            self.plan.notices.post(Notice::EndedByTimer);
+        }
+    }
+}
+
+fn derive(seed: Digest, purpose: &str) -> Digest {
+    sha256(format!("quorate-timers/1 {purpose} {seed}").as_bytes())
+}

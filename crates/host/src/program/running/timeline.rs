@@ -1,0 +1,264 @@
+//! The mechanism `timers`: moves a program's clocks, and fires its timers one at a time.
+//!
+//! Time moves only while all of the program's images rest. Logs replay through these rules, which
+//! `docs/internals/formats.md` lists.
+
+use super::{
+    catch_up::CatchUp,
+    part::RunningPart,
+    settling::{Settler, pause_after},
+};
+use crate::program::{
+    Notice, ProgramPlan,
+    clock_file::ClockFile,
+    request_starts::{REQUEST_STEP, STEADY_OFFSET},
+    timer_file::{LoggedTime, TimerFile, TimerOrder},
+};
+use quorate_system::clock::since_epoch;
+use quorate_types::UnixMillis;
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Mutex, MutexGuard},
+    time::{Instant, sleep},
+};
+
+/// How often a program that is awaited is looked at. The period grows with the wait.
+const LOOK_PERIOD_MIN: Duration = Duration::from_millis(1);
+const LOOK_PERIOD_MAX: Duration = Duration::from_millis(10);
+
+/// How long a guard may take to serve an order, while its program is busy.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How time passes while the replica waits for a program that rests.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Pace {
+    /// As fast as real time, so that no request moves the clock ahead.
+    Real,
+    /// At once, but at most this far.
+    Skipping(Duration),
+}
+
+/// The handle of a program's timers.
+#[derive(Clone, Debug)]
+pub(crate) struct Timeline(Arc<Mutex<Timers>>);
+
+impl Timeline {
+    /// Begins at the agreed time of a program's start.
+    pub(super) fn of(plan: &ProgramPlan) -> Self {
+        let now = since_epoch().as_millis() as u64;
+        let start = Duration::from_millis(plan.agreed.as_ref().map_or(now, |all| all.start_ms));
+        Self(Arc::new(Mutex::new(Timers {
+            time: LoggedTime { now: start + STEADY_OFFSET, of_files: start, start },
+            guards: Vec::new(),
+            settler: Settler::new(plan.notices.clone()),
+        })))
+    }
+
+    pub(super) async fn lock(&self) -> MutexGuard<'_, Timers> {
+        self.0.lock().await
+    }
+
+    /// Lets time pass whenever the program rests although `is_awaited` says that it is its turn.
+    pub(crate) async fn run(&self, pace: Pace, is_awaited: impl FnMut() -> bool) -> Infallible {
+        self.lock().await.run(pace, is_awaited).await
+    }
+
+    /// Notes that a call has timed out.
+    pub(crate) async fn on_timeout(&self) {
+        let settler = &mut self.lock().await.settler;
+        if settler.is_idle() {
+            settler.notices.post(Notice::LongPoll);
+        }
+    }
+}
+
+/// Waits for something that the program has to do, and runs its timers meanwhile if it has any.
+pub(super) async fn with_timers<T>(
+    timeline: Option<Timeline>,
+    is_awaited: impl FnMut() -> bool,
+    work: impl Future<Output = T>,
+) -> T {
+    let Some(timeline) = timeline else { return work.await };
+    tokio::select! {
+        biased;
+        result = work => result,
+        never = timeline.run(Pace::Real, is_awaited) => match never {},
+    }
+}
+
+/// The files through which one image gets the time.
+#[derive(Debug)]
+struct TimedGuard {
+    timer_file: TimerFile,
+    clock_file: Option<ClockFile>,
+}
+
+impl TimedGuard {
+    fn show(&mut self, time: LoggedTime) -> io::Result<()> {
+        self.timer_file.show(time)?;
+        self.clock_file.iter_mut().try_for_each(|clock_file| clock_file.show(time))
+    }
+
+    /// A guard that has not served its orders has ended, or will report again.
+    fn deadlines(&self) -> Vec<Duration> {
+        let report = self.timer_file.report().unwrap_or_default();
+        if report.is_current { report.deadlines } else { Vec::new() }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Timers {
+    time: LoggedTime,
+    /// In the order of their start.
+    guards: Vec<TimedGuard>,
+    pub(super) settler: Settler,
+}
+
+impl Timers {
+    /// Adds an image that has not begun yet.
+    pub(super) fn add(&mut self, part: &mut RunningPart, timer_file: TimerFile) -> io::Result<()> {
+        let mut guard = TimedGuard { timer_file, clock_file: part.clock_file.take() };
+        guard.show(self.time)?;
+        self.guards.push(guard);
+        self.settler.add(part);
+        Ok(())
+    }
+
+    /// Returns when a request with this agreed time begins. The clock never goes back.
+    pub(super) fn start_of(&self, time: UnixMillis) -> Duration {
+        (Duration::from_millis(time.0) + STEADY_OFFSET).max(self.time.now + REQUEST_STEP)
+    }
+
+    pub(super) fn has_due(&self, end: Duration) -> bool {
+        self.deadlines().first().is_some_and(|first| *first <= end)
+    }
+
+    /// Waits until the program rests, and no sleep is left that takes no time.
+    pub(super) async fn rest(&mut self) {
+        let deadline = Instant::now() + self.settler.longest_wait();
+        self.settler.wait().await;
+        while self.fire_one(TimerOrder::At(self.time.now)).await && Instant::now() < deadline {}
+    }
+
+    /// Fires the timers that are due until `end`, and then jumps there. Each time at which they
+    /// write files is passed to `date_files` first.
+    pub(super) async fn catch_up(&mut self, end: Duration, mut date_files: impl FnMut(Duration)) {
+        let mut catch_up = CatchUp::new(self.time.now, end);
+        while let Some(deadline) = catch_up.next(self.time.now, &self.deadlines()) {
+            date_files(self.date_files_at(deadline));
+            if !self.fire_at(deadline).await {
+                break;
+            }
+        }
+        date_files(self.date_files_at(end));
+        self.move_to(end);
+        while self.fire_one(TimerOrder::Overdue).await {
+            self.rest_after_timer().await;
+        }
+    }
+
+    /// Fires all timers of this length of time. Files keep their time.
+    pub(super) async fn pass(&mut self, length: Duration) {
+        let end = self.time.now + length;
+        let mut all = CatchUp::complete(end);
+        while let Some(deadline) = all.next(self.time.now, &self.deadlines())
+            && self.fire_at(deadline).await
+        {}
+        self.move_to(end);
+    }
+
+    async fn run(&mut self, pace: Pace, mut is_awaited: impl FnMut() -> bool) -> Infallible {
+        let first_time = self.time.now;
+        let mut first_rest = None;
+        let mut last_step = Instant::now();
+        loop {
+            sleep((last_step.elapsed() / 4).clamp(LOOK_PERIOD_MIN, LOOK_PERIOD_MAX)).await;
+            loop {
+                let is_due = |deadline: Duration, rest: Instant| {
+                    let length = deadline.saturating_sub(first_time);
+                    match pace {
+                        Pace::Real => length.is_zero() || length <= rest.elapsed(),
+                        Pace::Skipping(limit) => length <= limit,
+                    }
+                };
+                let Some(&next) = self.deadlines().first() else { break };
+                if first_rest.is_some_and(|rest| !is_due(next, rest)) {
+                    break;
+                }
+                // The program may do its part between any two of these tests.
+                let is_resting =
+                    is_awaited() && (self.settler.has_given_up() || self.settler.is_idle());
+                if !is_resting || !is_awaited() || self.deadlines().first() != Some(&next) {
+                    break;
+                }
+                if !is_due(next, *first_rest.get_or_insert_with(Instant::now)) {
+                    break;
+                }
+                self.move_to(next);
+                self.order(TimerOrder::At(next));
+                last_step = Instant::now();
+                self.settler.wait_briefly(LOOK_PERIOD_MIN).await;
+            }
+        }
+    }
+
+    /// Returns all deadlines, in ascending order.
+    fn deadlines(&self) -> Vec<Duration> {
+        let mut all = Vec::from_iter(self.guards.iter().flat_map(TimedGuard::deadlines));
+        all.sort_unstable();
+        all
+    }
+
+    fn date_files_at(&mut self, time: Duration) -> Duration {
+        let whole = Duration::from_millis(time.saturating_sub(STEADY_OFFSET).as_millis() as u64);
+        self.time.of_files = self.time.of_files.max(whole);
+        self.time.of_files
+    }
+
+    fn move_to(&mut self, time: Duration) {
+        self.time.now = self.time.now.max(time);
+        for guard in &mut self.guards {
+            // The files' pages exist already, so these writes cannot lack room.
+            let _ = guard.show(self.time);
+        }
+    }
+
+    /// Returns whether a timer has fired.
+    async fn fire_at(&mut self, deadline: Duration) -> bool {
+        self.move_to(deadline);
+        let has_fired = self.fire_one(TimerOrder::At(deadline)).await;
+        self.rest_after_timer().await;
+        has_fired
+    }
+
+    async fn rest_after_timer(&mut self) {
+        if self.deadlines().contains(&self.time.now) {
+            self.rest().await;
+        }
+    }
+
+    /// Fires a timer, and waits for its work. Returns whether there was one.
+    async fn fire_one(&mut self, order: TimerOrder) -> bool {
+        let Some(guard) = self.order(order) else { return false };
+        let is_idle = self.settler.wait().await;
+        let began = Instant::now();
+        while !self.guards[guard].timer_file.report().is_ok_and(|report| report.is_current) {
+            if is_idle || began.elapsed() > ORDER_TIMEOUT {
+                return false;
+            }
+            pause_after(began).await;
+        }
+        true
+    }
+
+    /// Passes an order to the first guard that has such a timer. Returns that guard.
+    fn order(&mut self, order: TimerOrder) -> Option<usize> {
+        let matches = |deadline: &Duration| match order {
+            TimerOrder::At(wanted) => *deadline == wanted,
+            TimerOrder::Overdue => *deadline <= self.time.now,
+        };
+        let guard = self.guards.iter().position(|guard| guard.deadlines().iter().any(matches))?;
+        self.guards[guard].timer_file.order(order).ok()?;
+        Some(guard)
+    }
+}

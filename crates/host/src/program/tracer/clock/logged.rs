@@ -1,0 +1,125 @@
+//! The clocks of a program with the mechanism `timers`. All of them show the time that the replica
+//! has set last.
+//!
+//! Only a thread that keeps reading them gets ahead, so that a loop which waits for the clock ends.
+//! Other threads do not see that, because the reads of a runtime's helper threads vary.
+
+use super::{Action, SystemCall, Thread, ThreadClock, WALL_CLOCKS, answer_read, rows::Rows};
+use crate::program::timer_file::{LoggedTime, nanoseconds};
+use std::{collections::BTreeMap, time::Duration};
+
+pub(in crate::program::tracer) const MONOTONIC_CLOCKS: [i32; 4] = [
+    libc::CLOCK_MONOTONIC,
+    libc::CLOCK_MONOTONIC_RAW,
+    libc::CLOCK_MONOTONIC_COARSE,
+    libc::CLOCK_BOOTTIME,
+];
+
+/// A thread gains this much with so many reads at one time.
+const GAIN: Duration = Duration::from_millis(1);
+const READS_PER_GAIN: u64 = 16_384;
+
+/// The time as one thread sees it.
+#[derive(Clone, Copy)]
+pub(in crate::program::tracer) struct ThreadTime {
+    pub(in crate::program::tracer) logged: LoggedTime,
+    /// The thread's wall clock.
+    pub(in crate::program::tracer) own: Duration,
+}
+
+impl ThreadTime {
+    /// Returns what a clock shows, unless it counts something else than time.
+    pub(in crate::program::tracer) fn on(self, clock: i32) -> Option<Duration> {
+        if WALL_CLOCKS.contains(&clock) {
+            return Some(self.own);
+        }
+        MONOTONIC_CLOCKS.contains(&clock).then(|| self.logged.to_monotonic(self.own))
+    }
+
+    /// Returns what the wall clock shows when this clock reaches a value.
+    pub(in crate::program::tracer) fn to_wall(self, clock: i32, value: Duration) -> Duration {
+        if WALL_CLOCKS.contains(&clock) { value } else { self.logged.to_wall(value) }
+    }
+}
+
+#[derive(Default)]
+struct Reader {
+    /// The time of its last read, and how often it has read that since its last gain.
+    read_at: Duration,
+    reads: u64,
+    /// Its clock shows at least this.
+    reached: Duration,
+}
+
+#[derive(Default)]
+pub(in crate::program::tracer) struct LoggedClock {
+    readers: BTreeMap<Thread, Reader>,
+}
+
+impl LoggedClock {
+    pub(in crate::program::tracer) fn time_of(
+        &self,
+        thread: Thread,
+        logged: LoggedTime,
+    ) -> ThreadTime {
+        let reached = self.readers.get(&thread).map_or(Duration::ZERO, |reader| reader.reached);
+        ThreadTime { logged, own: logged.now.max(reached) }
+    }
+
+    /// Answers a call that reads a clock. The vDSO counts its own reads in the thread's row.
+    pub(in crate::program::tracer) fn read(
+        &mut self,
+        call: &SystemCall,
+        logged: LoggedTime,
+        rows: &mut Option<Rows>,
+    ) -> Option<Action> {
+        let clock = match call.number {
+            libc::SYS_clock_gettime => call.arguments[0] as i32,
+            libc::SYS_gettimeofday | libc::SYS_time => libc::CLOCK_REALTIME,
+            _ => return None,
+        };
+        let reader = self.readers.entry(call.thread).or_default();
+        if std::mem::replace(&mut reader.read_at, logged.now) != logged.now {
+            reader.reads = 0;
+        }
+        let number = nanoseconds(logged.now);
+        if let Some(rows) = rows {
+            rows.claim(call);
+            reader.reads = rows.load(call.thread, number).map_or(reader.reads, |row| row.calls);
+        }
+        reader.reads = reader.reads.saturating_add(1);
+        if reader.reads >= READS_PER_GAIN {
+            reader.reads = 0;
+            reader.reached = reader.reached.max(logged.now) + GAIN;
+        }
+        if let Some(rows) = rows {
+            let row = ThreadClock { calls: reader.reads, slept: reader.reached };
+            rows.store(call.thread, number, &row);
+        }
+        answer_read(call, self.time_of(call.thread, logged).on(clock)?)
+    }
+
+    pub(in crate::program::tracer) fn forget(&mut self, thread: Thread) {
+        self.readers.remove(&thread);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_thread_that_spins_gets_ahead_and_it_never_goes_back() {
+        let [spinner, other] = [1, 2].map(|id| Thread(nix::unistd::Pid::from_raw(id)));
+        let at = |ms| LoggedTime { now: Duration::from_millis(ms), ..LoggedTime::default() };
+        let mut clock = LoggedClock::default();
+        let call = SystemCall { thread: spinner, number: libc::SYS_time, arguments: [0; 6] };
+        for _read in 0..3 * READS_PER_GAIN - 1 {
+            clock.read(&call, at(7), &mut None).unwrap();
+        }
+        clock.read(&call, at(8), &mut None).unwrap();
+        let seen = [(spinner, 8), (other, 8), (spinner, 20)];
+        let seen = seen.map(|(thread, ms)| clock.time_of(thread, at(ms)).own.as_millis());
+        assert_eq!(seen, [9, 8, 20]);
+    }
+}

@@ -1,0 +1,231 @@
+//! Runs programs under the mechanism `timers`.
+
+use crate::{
+    block_on,
+    runtimes::build,
+    site::{GENESIS, Site, call_rules, request},
+    traced::{SOURCES, compile, rules_with},
+};
+use quorate_host::{
+    CallRules, NoAnswer, ReplayProgram, ServiceInstance,
+    program::{Mechanism, Notice, ProgramPlan, Saving},
+};
+use quorate_proof::sha256;
+use quorate_testing::skip;
+use quorate_types::{Call, Index, UnixMillis};
+use std::{fs, process::Command, time::Duration};
+use tokio::time::{Instant, sleep};
+
+const HOUR_MS: u64 = 3_600_000;
+const PYTHON: &str = "exec python3 jobs.py {port}";
+
+/// The variable that sets the length of the compared logs.
+const REQUESTS: &str = "QUORATE_TIMED_REQUESTS";
+
+struct Instance {
+    program: ReplayProgram,
+    client: ServiceInstance,
+    rules: CallRules,
+    next: Index,
+}
+
+impl Instance {
+    async fn start(plan: ProgramPlan, rules: CallRules) -> Self {
+        let mut program = ReplayProgram::new(plan).unwrap();
+        let client = ServiceInstance::new(program.restart().await.unwrap(), rules.clone());
+        Self { program, client, rules, next: Index(1) }
+    }
+
+    async fn set_live(&mut self) {
+        self.program.process().unwrap().set_live(true).await;
+    }
+
+    async fn get(&mut self, after_ms: u64, path: &str) -> Result<String, NoAnswer> {
+        let call = Call {
+            index: self.next,
+            time: UnixMillis(GENESIS.0 + after_ms),
+            seed: sha256(&self.next.0.to_be_bytes()),
+            request: request("GET", path, self.next.0).into(),
+        };
+        self.next = self.next.next();
+        self.client.announce(self.program.process().unwrap(), &call).await;
+        let response = self.client.call(&call).await?;
+        Ok(String::from_utf8_lossy(&response.body).into_owned())
+    }
+
+    /// Returns the code of the problem, if there is one.
+    async fn checkpoint(&mut self, after_ms: u64) -> Result<(), &'static str> {
+        self.client.disconnect();
+        let kept = self.program.checkpoint(self.next, UnixMillis(GENESIS.0 + after_ms), None).await;
+        kept.map_err(|problem| problem.code)?;
+        let endpoint = self.program.restart().await.unwrap();
+        self.client = ServiceInstance::new(endpoint, self.rules.clone());
+        Ok(())
+    }
+}
+
+fn site() -> Site {
+    let site = Site::with_common_secret();
+    for name in ["jobs.py", "jobs.cjs"] {
+        fs::copy(format!("{SOURCES}/timed/{name}"), site.path(&format!("shop/{name}"))).unwrap();
+    }
+    site
+}
+
+fn plan(site: &Site, line: &str, further: &[Mechanism]) -> Option<ProgramPlan> {
+    let needed = [Mechanism::Trace, Mechanism::Settle, Mechanism::Offline, Mechanism::Timers];
+    let rules = rules_with(&[&needed, further].concat())?;
+    Some(ProgramPlan { command: rules.join(line), ..site.plan() })
+}
+
+fn with_timeout(ms: u64) -> CallRules {
+    CallRules { call_timeout: Duration::from_millis(ms), ..call_rules() }
+}
+
+pub(crate) fn each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_clock_file() {
+    let expected = "wall 0 456505, nanosleep 3 0, absolute 4 0, past 0 0, short 0 0, futex 5 1, \
+        poll 2 0, select 6 0, epoll 8 0, socket 9 1, timerfd 3 1, turns 7 3, gettime 0 1, \
+        interrupted 4 6, continued 10 0, alarm 0 9, sigtimedwait 10 1, timer 11 0, spin 2 0";
+    for further in [Mechanism::Namespaces, Mechanism::FixedAddresses] {
+        let site = site();
+        fs::create_dir(site.path("shop/timed")).unwrap();
+        compile(&site, "timed/kinds");
+        let Some(plan) = plan(&site, "exec timed/kinds {port}", &[further]) else { continue };
+        let answer = block_on(async {
+            let mut instance = Instance::start(plan, call_rules()).await;
+            instance.get(HOUR_MS, "/").await.unwrap()
+        });
+        assert_eq!(Vec::from_iter(answer.lines()).join(", "), expected);
+    }
+}
+
+/// Returns the answers to a seeded log with quiet hours, and a checkpoint in its middle.
+async fn run_log(plan: ProgramPlan, is_live: bool) -> Vec<String> {
+    let count = std::env::var(REQUESTS).map_or(60, |count| count.parse::<u64>().unwrap());
+    let mut instance = Instance::start(plan, call_rules()).await;
+    let mut answers = Vec::new();
+    let mut time_ms = 1_000;
+    for number in 0..count {
+        let [path, gap, ..] = sha256(&number.to_be_bytes()).0.map(usize::from);
+        let gap_ms = [0, 0, 1, 5, 20, 40, 80, 130, 3_000, HOUR_MS][gap % 10];
+        time_ms += gap_ms;
+        if number == count / 2 {
+            instance.checkpoint(time_ms).await.unwrap();
+        }
+        if is_live {
+            instance.set_live().await;
+            sleep(Duration::from_millis(gap_ms % 50)).await;
+        }
+        let path = ["/later", "/sleep", "/cache", "/"][path % 4];
+        answers.push(format!("{} {path}", instance.get(time_ms, path).await.unwrap()));
+    }
+    answers
+}
+
+fn check_replay(site: &Site, line: &str, further: &[Mechanism]) {
+    let Some(plan) = plan(site, line, further) else { return };
+    let replaying = ProgramPlan { home: site.path("data/replay/program"), ..plan.clone() };
+    let (live, replayed) =
+        block_on(async { tokio::join!(run_log(plan, true), run_log(replaying, false)) });
+    let differences =
+        Vec::from_iter(live.iter().zip(&replayed).filter(|(one, other)| one != other));
+    assert!(differences.is_empty(), "{line}: {} {:?}", differences.len(), differences.first());
+    let last = live.last().unwrap();
+    assert!(!last.split(' ').any(|count| count == "0"), "{line} has run no timer: {last}");
+    assert_eq!(site.plan().notices.all(), [].into());
+}
+
+pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_python() {
+    check_replay(&site(), PYTHON, &[]);
+}
+
+pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_node() {
+    if Command::new("node").arg("--version").output().is_err() {
+        return skip("node is missing");
+    }
+    check_replay(&site(), "exec node jobs.cjs {port}", &[]);
+}
+
+pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_go() {
+    let site = site();
+    let mut compiler = Command::new("go");
+    compiler.args(["build", "-o"]).arg(site.path("shop/jobs"));
+    if build(compiler.arg(format!("{SOURCES}/timed/jobs.go"))) {
+        check_replay(&site, "exec ./jobs {port}", &[]);
+    }
+}
+
+pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_java() {
+    let site = site();
+    let mut compiler = Command::new("javac");
+    compiler.arg("-d").arg(site.path("shop"));
+    if build(compiler.arg(format!("{SOURCES}/timed/Jobs.java"))) {
+        check_replay(&site, "exec java -Xmx64m -cp . Jobs {port}", &[Mechanism::Java]);
+    }
+}
+
+pub(crate) fn a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save() {
+    let site = site();
+    let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+    block_on(async {
+        let mut instance = Instance::start(plan, call_rules()).await;
+        instance.get(1_000, "/later").await.unwrap();
+        let answer = instance.get(HOUR_MS, "/save/4").await.unwrap();
+        assert!(answer.starts_with(&format!("1 {} ", GENESIS.0 + 1_030)), "{answer}");
+        instance.checkpoint(HOUR_MS).await.unwrap();
+        assert_eq!(instance.get(HOUR_MS, "/saved").await.unwrap(), "/save/4");
+        instance.get(HOUR_MS, "/save/60").await.unwrap();
+        instance.checkpoint(24 * HOUR_MS).await.unwrap();
+        assert_eq!(instance.get(24 * HOUR_MS, "/saved").await.unwrap(), "/save/60");
+    });
+}
+
+pub(crate) fn a_long_poll_is_named_and_moves_the_clock_no_faster_than_real_time() {
+    let site = site();
+    let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+    block_on(async {
+        let mut instance = Instance::start(plan, with_timeout(2_000)).await;
+        instance.set_live().await;
+        let began = Instant::now();
+        assert!(matches!(instance.get(1_000, "/poll").await, Err(NoAnswer::TimedOut(_))));
+        let answer = instance.get(1_000, "/").await.unwrap();
+        let shown: u64 = answer.rsplit(' ').next().unwrap().parse().unwrap();
+        assert!(u128::from(shown - GENESIS.0 - 1_000) <= began.elapsed().as_millis(), "{answer}");
+    });
+    assert_eq!(site.plan().notices.all(), [Notice::LongPoll].into());
+}
+
+pub(crate) fn timers_still_fire_beside_a_thread_that_spins() {
+    let site = site();
+    let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+    block_on(async {
+        let mut instance = Instance::start(plan, call_rules()).await;
+        instance.get(1_000, "/spin").await.unwrap();
+        let program = instance.program.process().unwrap();
+        program.set_call_timeout(Duration::from_millis(100)).await;
+        program.begin_request(UnixMillis(GENESIS.0 + 2_000), sha256(b"")).await;
+        instance.get(3_000, "/sleep").await.unwrap();
+    });
+    assert_eq!(site.plan().notices.all(), [Notice::NeverIdle].into());
+}
+
+pub(crate) fn a_timer_that_ends_the_program_is_named_and_keep_killed_keeps_its_files() {
+    for is_named in [false, true] {
+        let site = site();
+        let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+        let keep_killed = is_named.then(|| site.add(&plan.command).to_string());
+        let plan = ProgramPlan { saving: Saving { keep_killed, ..Saving::default() }, ..plan };
+        block_on(async {
+            let mut instance = Instance::start(plan, call_rules()).await;
+            instance.get(1_000, "/save/1").await.unwrap();
+            instance.get(1_000, "/crash").await.unwrap();
+            if is_named {
+                instance.checkpoint(HOUR_MS).await.unwrap();
+                assert_eq!(instance.get(HOUR_MS, "/saved").await.unwrap(), "/save/1");
+            } else {
+                assert!(instance.get(HOUR_MS, "/").await.is_err());
+            }
+        });
+        assert_eq!(site.plan().notices.all(), [Notice::EndedByTimer].into());
+    }
+}
