@@ -105,6 +105,9 @@ impl OwnedProgram {
             return Ok(None);
         }
         let endpoint = self.program.restart().await.map_err(failed)?;
+        if let Some(process) = self.program.process() {
+            process.replay_in_real_time();
+        }
         tokio::time::sleep(retries.wait()).await;
         Ok(Some(endpoint))
     }

@@ -24,7 +24,7 @@ pub(crate) struct AgreementArguments {
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "program")]
     #[arg(ignore_case = true)]
     #[arg(value_parser = [
-        "trace", "namespaces", "settle", "java", "go", "fixed-addresses", "offline", "none",
+        "trace", "namespaces", "settle", "timers", "java", "go", "fixed-addresses", "offline", "none",
         "folder",
     ])]
     agree: Vec<String>,

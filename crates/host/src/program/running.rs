@@ -51,6 +51,9 @@ const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
 const IMAGE_REST: Duration = Duration::from_millis(250);
 const IMAGE_SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How much longer a switch may take if it waits for background work, and for the last timers.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
+
 impl ProgramPlan {
     /// Recreates the program's folder, and returns what runs in it.
     fn prepare(&self) -> Result<Vec<Part>, ProgramError> {
@@ -85,7 +88,10 @@ impl ProgramPlan {
     pub fn switch_timeout(&self) -> Duration {
         let settling =
             if self.rules().image.is_some() { IMAGE_SETTLE_TIMEOUT } else { Duration::ZERO };
+        let has_background = self.rules().has(Mechanism::Settle);
+        let background = if has_background { BACKGROUND_TIMEOUT } else { Duration::ZERO };
         part::IDLE_TIMEOUT
+            + background
             + self.saving.timeout
             + self.start_timeout
             + self.readiness.wait
@@ -196,14 +202,11 @@ impl Program {
         own.network_of = self.further.first_guard();
         let own = own.start(ports, self.is_worker).await?;
         let relay = self.start_relay(self.further.first_guard().or(own.guard.pid()), port);
-        let settles = rules.has(Mechanism::Settle) && self.timeline.is_none();
-        let mut settler = settles.then(|| Settler::new(self.plan.notices.clone()));
-        if let Some(settler) = &mut settler {
-            self.further.parts().iter().chain([&own]).for_each(|part| settler.add(part));
-        }
+        let relay = relay.map_err(|error| self.plan.start_error(&error))?;
+        let settler = self.watch(&own, relay.as_ref()).await;
         self.running = Some(RunningProgram {
             own,
-            relay: relay.map_err(|error| self.plan.start_error(&error))?,
+            relay,
             is_reading: false,
             is_live: false,
             response_rules,
@@ -212,6 +215,22 @@ impl Program {
         });
         self.was_called = false;
         Ok(port)
+    }
+
+    /// Returns what waits for the threads of a launched program, unless its timeline does. The
+    /// bytes in a relay are work too.
+    async fn watch(&self, own: &RunningPart, relay: Option<&Child>) -> Option<Settler> {
+        if let Some(timeline) = &self.timeline {
+            timeline.lock().await.settler.add_process(relay);
+            return None;
+        }
+        if !self.plan.rules().has(Mechanism::Settle) {
+            return None;
+        }
+        let mut settler = Settler::new(self.plan.notices.clone());
+        self.further.parts().iter().chain([own]).for_each(|part| settler.add(part));
+        settler.add_process(relay);
+        Some(settler)
     }
 
     async fn prepare(&mut self) -> Result<Vec<Part>, ProgramError> {

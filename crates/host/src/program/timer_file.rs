@@ -19,9 +19,10 @@ use std::{
     time::Duration,
 };
 
-/// The report begins with the number of orders that were served, and that of the deadlines.
+/// The report begins with the number of orders that were served, whether time must stand still,
+/// and the number of deadlines.
 const REPORT_AT: u64 = 24;
-const DEADLINES_AT: u64 = REPORT_AT + 16;
+const DEADLINES_AT: u64 = REPORT_AT + 24;
 
 /// Only so many of the earliest deadlines are reported.
 const DEADLINES_MAX: usize = 4_096;
@@ -70,6 +71,8 @@ pub(super) enum TimerOrder {
 pub(super) struct TimerReport {
     /// Whether the guard has served all orders.
     pub(super) is_current: bool,
+    /// Whether no image's timer may fire, because the guard is about to send a signal.
+    pub(super) is_held: bool,
     /// In ascending order.
     pub(super) deadlines: Vec<Duration>,
 }
@@ -113,11 +116,15 @@ impl TimerFile {
     }
 
     pub(super) fn report(&self) -> io::Result<TimerReport> {
-        let [served, count] = read_words(&self.file, REPORT_AT)?;
+        let [served, held, count] = read_words(&self.file, REPORT_AT)?;
         let mut words = vec![[0; 8]; DEADLINES_MAX.min(count as usize)];
         self.file.read_exact_at(words.as_flattened_mut(), DEADLINES_AT)?;
         let deadlines = words.into_iter().map(u64::from_ne_bytes).map(Duration::from_nanos);
-        Ok(TimerReport { is_current: served == self.order_count, deadlines: deadlines.collect() })
+        Ok(TimerReport {
+            is_current: served == self.order_count,
+            is_held: held != 0,
+            deadlines: deadlines.collect(),
+        })
     }
 }
 
@@ -154,11 +161,11 @@ impl OpenedTimerFile {
         })
     }
 
-    pub(super) fn report(&self, mut deadlines: Vec<Duration>) -> io::Result<()> {
+    pub(super) fn report(&self, mut deadlines: Vec<Duration>, is_held: bool) -> io::Result<()> {
         deadlines.sort_unstable();
         deadlines.dedup();
         deadlines.truncate(DEADLINES_MAX);
-        let head = [self.served_count, deadlines.len() as u64];
+        let head = [self.served_count, is_held.into(), deadlines.len() as u64];
         let words = head.into_iter().chain(deadlines.into_iter().map(nanoseconds));
         self.file.write_all_at(&Vec::from_iter(words.flat_map(u64::to_ne_bytes)), REPORT_AT)
     }
@@ -192,8 +199,9 @@ mod tests {
             replica.order(order).unwrap();
             assert!(!replica.report().unwrap().is_current);
             assert_eq!([guard.take_order(), guard.take_order()], [Some(order), None]);
-            guard.report(vec![late, early, late]).unwrap();
-            let expected = TimerReport { is_current: true, deadlines: vec![early, late] };
+            guard.report(vec![late, early, late], true).unwrap();
+            let expected =
+                TimerReport { is_current: true, is_held: true, deadlines: vec![early, late] };
             assert_eq!(replica.report().unwrap(), expected);
         }
     }

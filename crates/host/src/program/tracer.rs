@@ -262,6 +262,11 @@ impl Tracer {
         self.timers.as_mut().map(Timers::prepare_sleep)
     }
 
+    /// Keeps time from passing under the mechanism `timers`, or lets it pass again.
+    pub(super) fn hold_timers(&mut self, is_held: bool) {
+        self.timers.iter_mut().for_each(|timers| timers.hold(is_held));
+    }
+
     /// Fires the timer that the replica has ordered.
     pub(super) fn serve_order(&mut self) {
         self.timers.as_mut().and_then(Timers::serve_order);

@@ -103,6 +103,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     timers::jobs_caches_and_schedulers_agree_with_a_replay_in_node
     timers::jobs_caches_and_schedulers_agree_with_a_replay_in_go
     timers::jobs_caches_and_schedulers_agree_with_a_replay_in_java
+    timers::unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum
     timers::a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save
     timers::a_long_poll_is_named_and_moves_the_clock_no_faster_than_real_time
     timers::timers_still_fire_beside_a_thread_that_spins

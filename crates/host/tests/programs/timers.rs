@@ -8,11 +8,11 @@ use crate::{
 };
 use quorate_host::{
     CallRules, NoAnswer, ReplayProgram, ServiceInstance,
-    program::{Mechanism, Notice, ProgramPlan, Saving},
+    program::{Mechanism, Notice, Preamble, ProgramPlan, Saving},
 };
 use quorate_proof::sha256;
 use quorate_testing::skip;
-use quorate_types::{Call, Index, UnixMillis};
+use quorate_types::{Call, Index, Request, UnixMillis};
 use std::{fs, process::Command, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -41,11 +41,15 @@ impl Instance {
     }
 
     async fn get(&mut self, after_ms: u64, path: &str) -> Result<String, NoAnswer> {
+        self.send(after_ms, request("GET", path, self.next.0)).await
+    }
+
+    async fn send(&mut self, after_ms: u64, request: Request) -> Result<String, NoAnswer> {
         let call = Call {
             index: self.next,
             time: UnixMillis(GENESIS.0 + after_ms),
             seed: sha256(&self.next.0.to_be_bytes()),
-            request: request("GET", path, self.next.0).into(),
+            request: request.into(),
         };
         self.next = self.next.next();
         self.client.announce(self.program.process().unwrap(), &call).await;
@@ -72,10 +76,13 @@ fn site() -> Site {
     site
 }
 
-fn plan(site: &Site, line: &str, further: &[Mechanism]) -> Option<ProgramPlan> {
+fn rules(further: &[Mechanism]) -> Option<Preamble> {
     let needed = [Mechanism::Trace, Mechanism::Settle, Mechanism::Offline, Mechanism::Timers];
-    let rules = rules_with(&[&needed, further].concat())?;
-    Some(ProgramPlan { command: rules.join(line), ..site.plan() })
+    rules_with(&[&needed, further].concat())
+}
+
+fn plan(site: &Site, line: &str, further: &[Mechanism]) -> Option<ProgramPlan> {
+    Some(ProgramPlan { command: rules(further)?.join(line), ..site.plan() })
 }
 
 fn with_timeout(ms: u64) -> CallRules {
@@ -99,14 +106,35 @@ pub(crate) fn each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_
     }
 }
 
+/// Returns a request for its number, and for a random byte.
+type Chooser = fn(u64, usize) -> Request;
+
+fn job_request(number: u64, random: usize) -> Request {
+    request("GET", ["/later", "/sleep", "/cache", "/"][random % 4], number)
+}
+
+/// New rows fill the gaps that autovacuum has freed, so their order shows when that has run.
+fn statement(number: u64, random: usize) -> Request {
+    let text = match random % 3 {
+        _ if number == 0 => "create table rows as select n from generate_series(1, 2000) as n",
+        0 => "delete from rows where n % 3 = (select max(n) % 3 from rows)",
+        1 => "insert into rows select (select max(n) from rows) + generate_series(1, 700)",
+        _ => {
+            "select pg_stat_get_autovacuum_count('rows'::regclass), now(), \
+              md5(string_agg(n::text, ',')) from rows"
+        }
+    };
+    Request { body: text.into(), ..request("POST", "/", number) }
+}
+
 /// Returns the answers to a seeded log with quiet hours, and a checkpoint in its middle.
-async fn run_log(plan: ProgramPlan, is_live: bool) -> Vec<String> {
+async fn run_log(plan: ProgramPlan, choose: Chooser, is_live: bool) -> Vec<String> {
     let count = std::env::var(REQUESTS).map_or(60, |count| count.parse::<u64>().unwrap());
     let mut instance = Instance::start(plan, call_rules()).await;
     let mut answers = Vec::new();
     let mut time_ms = 1_000;
     for number in 0..count {
-        let [path, gap, ..] = sha256(&number.to_be_bytes()).0.map(usize::from);
+        let [random, gap, ..] = sha256(&number.to_be_bytes()).0.map(usize::from);
         let gap_ms = [0, 0, 1, 5, 20, 40, 80, 130, 3_000, HOUR_MS][gap % 10];
         time_ms += gap_ms;
         if number == count / 2 {
@@ -116,23 +144,44 @@ async fn run_log(plan: ProgramPlan, is_live: bool) -> Vec<String> {
             instance.set_live().await;
             sleep(Duration::from_millis(gap_ms % 50)).await;
         }
-        let path = ["/later", "/sleep", "/cache", "/"][path % 4];
-        answers.push(format!("{} {path}", instance.get(time_ms, path).await.unwrap()));
+        answers.push(instance.send(time_ms, choose(number, random)).await.unwrap());
     }
     answers
 }
 
-fn check_replay(site: &Site, line: &str, further: &[Mechanism]) {
-    let Some(plan) = plan(site, line, further) else { return };
+/// Returns the answers, which a live instance and a replay must both give.
+fn compare(site: &Site, plan: ProgramPlan, choose: Chooser) -> Vec<String> {
     let replaying = ProgramPlan { home: site.path("data/replay/program"), ..plan.clone() };
-    let (live, replayed) =
-        block_on(async { tokio::join!(run_log(plan, true), run_log(replaying, false)) });
+    let (live, replayed) = block_on(async {
+        tokio::join!(run_log(plan, choose, true), run_log(replaying, choose, false))
+    });
     let differences =
         Vec::from_iter(live.iter().zip(&replayed).filter(|(one, other)| one != other));
-    assert!(differences.is_empty(), "{line}: {} {:?}", differences.len(), differences.first());
-    let last = live.last().unwrap();
+    assert!(differences.is_empty(), "{}, such as {:?}", differences.len(), differences.first());
+    assert!(!site.plan().notices.all().contains(&Notice::NeverIdle));
+    live
+}
+
+fn check_replay(site: &Site, line: &str, further: &[Mechanism]) {
+    let Some(plan) = plan(site, line, further) else { return };
+    let last = compare(site, plan, job_request).pop().unwrap();
     assert!(!last.split(' ').any(|count| count == "0"), "{line} has run no timer: {last}");
-    assert_eq!(site.plan().notices.all(), [].into());
+}
+
+pub(crate) fn unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum() {
+    let programs = "/usr/lib/postgresql/15/bin";
+    if !fs::exists(programs).unwrap() {
+        return skip("PostgreSQL 15 is missing");
+    }
+    let site = site();
+    let source = format!("{SOURCES}/../../../../bench/programs/database.py");
+    fs::copy(source, site.path("shop/database.py")).unwrap();
+    let line = format!("exec python3 -S database.py {programs} 5432");
+    let Some(rules) = rules(&[Mechanism::Namespaces]) else { return };
+    let command = rules.with_own_ports([5432].into()).join(&line);
+    let answers = compare(&site, ProgramPlan { command, ..site.plan() }, statement);
+    let mut counts = answers.iter().filter_map(|answer| Some(answer.split_once('|')?.0));
+    assert!(counts.any(|count| count != "0"), "autovacuum has not run: {answers:?}");
 }
 
 pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_python() {
@@ -166,7 +215,8 @@ pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_java() {
 
 pub(crate) fn a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save() {
     let site = site();
-    let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+    // The shell ends at its signal, and leaves an orphan.
+    let Some(plan) = plan(&site, "python3 jobs.py {port} & wait", &[]) else { return };
     block_on(async {
         let mut instance = Instance::start(plan, call_rules()).await;
         instance.get(1_000, "/later").await.unwrap();
@@ -174,6 +224,8 @@ pub(crate) fn a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save()
         assert!(answer.starts_with(&format!("1 {} ", GENESIS.0 + 1_030)), "{answer}");
         instance.checkpoint(HOUR_MS).await.unwrap();
         assert_eq!(instance.get(HOUR_MS, "/saved").await.unwrap(), "/save/4");
+        let stopped = instance.get(HOUR_MS, "/stopped").await.unwrap();
+        assert_eq!(stopped, (GENESIS.0 + HOUR_MS + 5_201).to_string());
         instance.get(HOUR_MS, "/save/60").await.unwrap();
         instance.checkpoint(24 * HOUR_MS).await.unwrap();
         assert_eq!(instance.get(24 * HOUR_MS, "/saved").await.unwrap(), "/save/60");

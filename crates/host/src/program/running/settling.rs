@@ -2,6 +2,7 @@
 
 use super::{output::OutputProbe, part::RunningPart};
 use crate::program::{Notice, NoticeBoard, threads::Threads};
+use quorate_system::Child;
 use std::time::Duration;
 use tokio::{
     task::spawn_blocking,
@@ -75,8 +76,14 @@ impl Settler {
     }
 
     pub(super) fn add(&mut self, part: &RunningPart) {
-        part.guard.pid().into_iter().for_each(|guard| self.threads.add_process(guard));
+        self.add_process(Some(&part.guard));
         self.outputs.push(part.output.probe());
+    }
+
+    pub(super) fn add_process(&mut self, child: Option<&Child>) {
+        if let Some(process) = child.and_then(Child::pid) {
+            self.threads.add_process(process);
+        }
     }
 
     pub(super) fn is_idle(&mut self) -> bool {

@@ -26,7 +26,7 @@ pub(super) async fn finish_start(timeline: Option<&Timeline>, wait: Duration) {
 
 impl Program {
     /// Makes a replay wait for each timer as long as a first execution does.
-    pub(crate) fn replay_in_real_time(&mut self) {
+    pub fn replay_in_real_time(&mut self) {
         self.skips_waits = false;
     }
 

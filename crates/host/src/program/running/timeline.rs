@@ -12,7 +12,7 @@ use crate::program::{
     Notice, ProgramPlan,
     clock_file::ClockFile,
     request_starts::{REQUEST_STEP, STEADY_OFFSET},
-    timer_file::{LoggedTime, TimerFile, TimerOrder},
+    timer_file::{LoggedTime, TimerFile, TimerOrder, TimerReport},
 };
 use quorate_system::clock::since_epoch;
 use quorate_types::UnixMillis;
@@ -100,9 +100,8 @@ impl TimedGuard {
     }
 
     /// A guard that has not served its orders has ended, or will report again.
-    fn deadlines(&self) -> Vec<Duration> {
-        let report = self.timer_file.report().unwrap_or_default();
-        if report.is_current { report.deadlines } else { Vec::new() }
+    fn report(&self) -> TimerReport {
+        self.timer_file.report().ok().filter(|report| report.is_current).unwrap_or_default()
     }
 }
 
@@ -168,6 +167,8 @@ impl Timers {
     }
 
     async fn run(&mut self, pace: Pace, mut is_awaited: impl FnMut() -> bool) -> Infallible {
+        // Timers then fire while the program works, so they must not be early.
+        let pace = if self.settler.has_given_up() { Pace::Real } else { pace };
         let first_time = self.time.now;
         let mut first_rest = None;
         let mut last_step = Instant::now();
@@ -204,7 +205,14 @@ impl Timers {
 
     /// Returns all deadlines, in ascending order.
     fn deadlines(&self) -> Vec<Duration> {
-        let mut all = Vec::from_iter(self.guards.iter().flat_map(TimedGuard::deadlines));
+        let mut all = Vec::new();
+        for guard in &self.guards {
+            let report = guard.report();
+            if report.is_held {
+                return Vec::new();
+            }
+            all.extend(report.deadlines);
+        }
         all.sort_unstable();
         all
     }
@@ -242,7 +250,7 @@ impl Timers {
         let Some(guard) = self.order(order) else { return false };
         let is_idle = self.settler.wait().await;
         let began = Instant::now();
-        while !self.guards[guard].timer_file.report().is_ok_and(|report| report.is_current) {
+        while !self.guards[guard].report().is_current {
             if is_idle || began.elapsed() > ORDER_TIMEOUT {
                 return false;
             }
@@ -257,7 +265,8 @@ impl Timers {
             TimerOrder::At(wanted) => *deadline == wanted,
             TimerOrder::Overdue => *deadline <= self.time.now,
         };
-        let guard = self.guards.iter().position(|guard| guard.deadlines().iter().any(matches))?;
+        let guard =
+            self.guards.iter().position(|guard| guard.report().deadlines.iter().any(matches))?;
         self.guards[guard].timer_file.order(order).ok()?;
         Some(guard)
     }

@@ -86,6 +86,10 @@ impl Ending {
         Step::Wait
     }
 
+    pub(super) fn has_waiting_orphans(&self) -> bool {
+        self.orphans_since.is_some()
+    }
+
     fn take_due_orphans(
         &mut self,
         now: Duration,

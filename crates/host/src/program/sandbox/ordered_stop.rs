@@ -71,7 +71,9 @@ impl<'a> OrderedStop<'a> {
         self.send(&[self.first], signal);
         while self.serve_until(Instant::now() + SAMPLE_PERIOD)? {
             let all = self.sample();
-            match ending.next(began.elapsed(), &all, self.idle_samples >= IDLE_SAMPLES) {
+            let step = ending.next(began.elapsed(), &all, self.idle_samples >= IDLE_SAMPLES);
+            self.hold_timers(ending.has_waiting_orphans());
+            match step {
                 Step::Wait => {}
                 Step::TellOrphans(orphans) => self.send(&orphans, libc::SIGTERM),
                 Step::TellOverlooked(overlooked) => {
@@ -110,8 +112,16 @@ impl<'a> OrderedStop<'a> {
         }
     }
 
+    /// Each exit may leave orphans, which must get their signal at one time of the log everywhere.
+    fn hold_timers(&mut self, is_held: bool) {
+        self.supervisor.tracer.iter_mut().for_each(|tracer| tracer.hold_timers(is_held));
+    }
+
     fn judge_reaped(&mut self) {
         let reaped = std::mem::take(&mut self.supervisor.exits);
+        if !reaped.is_empty() {
+            self.hold_timers(true);
+        }
         if self.supervisor.tracer.is_some() {
             return;
         }

@@ -93,6 +93,7 @@ pub(super) struct Timers {
     sockets: Sockets,
     settings: Settings,
     pipes: Pipes,
+    is_held: bool,
     is_reported: bool,
 }
 
@@ -108,6 +109,7 @@ impl Timers {
             sockets: Sockets::default(),
             settings: Settings::default(),
             pipes: Pipes::default(),
+            is_held: false,
             is_reported: true,
         }
     }
@@ -192,11 +194,16 @@ impl Timers {
         Some(())
     }
 
+    pub(super) fn hold(&mut self, is_held: bool) {
+        self.is_reported &= self.is_held == is_held;
+        self.is_held = is_held;
+    }
+
     /// Reports the deadlines, and returns the pipe on which orders arrive.
     pub(super) fn prepare_sleep(&mut self) -> BorrowedFd<'_> {
         if !self.is_reported {
             let deadlines = self.pending().map(|timer| timer.deadline).collect();
-            self.is_reported = self.file.report(deadlines).is_ok();
+            self.is_reported = self.file.report(deadlines, self.is_held).is_ok();
         }
         self.file.orders.as_fd()
     }

@@ -30,6 +30,8 @@ impl Tracer {
         match *self {}
     }
 
+    pub(super) fn hold_timers(&mut self, _is_held: bool) {}
+
     pub(super) fn serve_order(&mut self) {}
 
     pub(super) fn begin_stop(&mut self) -> Option<i32> {

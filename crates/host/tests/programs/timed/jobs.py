@@ -3,6 +3,7 @@
 import http.server
 import os
 import pathlib
+import signal
 import sys
 import threading
 import time
@@ -36,8 +37,8 @@ def handle(path):
         state.update(until=time.monotonic() + 0.25, fills=state["fills"] + 1)
     elif path.startswith("/save/"):
         threading.Timer(int(path[6:]), SAVED.write_text, [path]).start()
-    elif path == "/saved":
-        return SAVED.read_text()
+    elif path in ("/saved", "/stopped"):
+        return pathlib.Path(path[1:]).read_text()
     elif path == "/crash":
         threading.Timer(2, os._exit, [3]).start()
     elif path == "/spin":
@@ -60,5 +61,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
+def stop(*_):
+    time.sleep(0.2)
+    pathlib.Path("stopped").write_text(str(time.time_ns() // 10**6))
+    os._exit(0)
+
+
+signal.signal(signal.SIGTERM, stop)
 threading.Thread(target=tick, daemon=True).start()
 http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

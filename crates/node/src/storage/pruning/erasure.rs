@@ -6,7 +6,7 @@
 use super::limits::{Needed, Reader, before, days, end_time, first_since, time_of};
 use quorate_config::Config;
 use quorate_ledger::{LogError, Seal};
-use quorate_proof::{Entry, state_digest};
+use quorate_proof::{Entry, Hardening, state_digest};
 use quorate_replica::{
     Signatures,
     entries::is_stripped,
@@ -60,12 +60,18 @@ pub(super) struct Overdue {
 pub(super) struct Deadline {
     age: Duration,
     probe_path: String,
+    /// Whether the responses that are kept for retries expire.
+    drops_answers: bool,
 }
 
 impl Deadline {
     pub(super) fn of(config: &Config) -> Option<Self> {
         let age = days(config.file().log.erase_after_days?);
-        Some(Self { age, probe_path: probe_path(config) })
+        Some(Self {
+            age,
+            probe_path: probe_path(config),
+            drops_answers: config.hardening() >= Hardening::V2,
+        })
     }
 
     pub(super) fn overdue(
@@ -96,6 +102,9 @@ impl Deadline {
 
     /// Returns the size from which a snapshot has nothing of the entries before `erasable`.
     fn first_clean(&self, reader: &Reader, erasable: u64) -> Result<u64, LogError> {
+        if !self.drops_answers {
+            return Ok(erasable);
+        }
         // The log may be pruned beyond the deadline.
         let last = time_of(reader, erasable - 1)?.min(before(end_time(reader)?, self.age));
         let expiry = UnixMillis(last.0 + ANSWERS_KEPT.as_millis() as u64);

@@ -13,6 +13,9 @@ const STEP: Duration = Duration::from_millis(1);
 /// After so many short sleeps without a break, a thread polls, and its sleeps take time.
 const INSTANT_SLEEPS_MAX: u32 = 64;
 
+/// A poll may also use a new thread for each sleep. So all threads together get only so many.
+const ALL_INSTANT_SLEEPS_MAX: u32 = 1_024;
+
 /// The kernel takes this many seconds for "never", or for an error.
 const SECONDS_MAX: u64 = 1 << 40;
 
@@ -23,9 +26,19 @@ struct Series {
     end: Duration,
 }
 
+impl Series {
+    /// Counts a sleep that begins now. Returns its end, which is `late` after `count_max` sleeps.
+    fn add(&mut self, now: Duration, late: Duration, count_max: u32) -> Duration {
+        self.count = if self.end >= now { self.count.saturating_add(1) } else { 1 };
+        self.end = if self.count <= count_max { now } else { late };
+        self.end
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Rounding {
     series: BTreeMap<Thread, Series>,
+    of_all: Series,
 }
 
 impl Rounding {
@@ -41,10 +54,11 @@ impl Rounding {
         if !may_be_instant || exact >= time.own + STEP {
             return rounded;
         }
-        let series = self.series.entry(thread).or_default();
-        series.count = if series.end == now { series.count.saturating_add(1) } else { 1 };
-        series.end = if series.count <= INSTANT_SLEEPS_MAX { now } else { rounded };
-        series.end
+        let own = self.series.entry(thread).or_default();
+        if own.add(now, rounded, INSTANT_SLEEPS_MAX) > now {
+            return rounded;
+        }
+        self.of_all.add(now, rounded, ALL_INSTANT_SLEEPS_MAX)
     }
 
     /// Notes that a thread's wait has ended. That may be long after its deadline.
@@ -108,6 +122,16 @@ mod tests {
         assert_eq!(round(rounding, 7_505, 20), 8_505);
         assert_eq!(round(rounding, 8_505, 20), 9_505);
         assert_eq!(round(rounding, 20_505, 20), 20_505);
+    }
+
+    #[test]
+    fn a_poll_with_a_new_thread_for_each_sleep_takes_time_too() {
+        let mut rounding = Rounding::default();
+        let sleep_in_new_thread = |_sleep: &u32| {
+            rounding.series.clear();
+            round(&mut rounding, 7_505, 20) == 7_505
+        };
+        assert_eq!((0..2_000).take_while(sleep_in_new_thread).count(), 1_024);
     }
 
     proptest! {
