@@ -1,7 +1,8 @@
 //! Finds out exactly whether all threads below some processes rest at one moment.
 //!
 //! A single look can miss work that moves between threads. So they rest only if all slept in two
-//! passes, none has run in between, and none has appeared.
+//! passes, none has run in between, and none has appeared. Most threads sleep through a
+//! request. For those, a look of an earlier test serves as the first pass.
 
 use crate::program::descendants::ids_in;
 use rustix::{
@@ -20,6 +21,12 @@ const DESCRIPTORS_PER_OPEN_THREAD: u64 = 128;
 
 /// Enough for `stat` and `schedstat`.
 const PAGE_BYTES: usize = 4096;
+
+/// A thread that has run is in the first pass, until so many looks have found no change.
+const HEAT: u8 = 32;
+
+/// A test begins again if it finds new threads, or one that has run but sleeps again.
+const ATTEMPTS_MAX: usize = 16;
 
 /// Columns of `stat`, of which 0 is the state.
 const THREADS_COLUMN: usize = 17;
@@ -65,11 +72,37 @@ struct Thread {
     files: Option<[Option<File>; 4]>,
     /// `None` if it was busy in the last pass, or is new.
     sleep: Option<Sleep>,
+    /// For how many further looks it counts as a thread that has run lately.
+    heat: u8,
     /// How it slept when its children were last listed.
     listed: Option<Sleep>,
 }
 
+/// What a pass finds.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Sight {
+    Unchanged,
+    /// All sleep, but one has run since its last look.
+    Changed,
+    Busy,
+}
+
 impl Thread {
+    /// A first thread says how many others there are, so that must be current.
+    fn may_have_run(&self) -> bool {
+        self.heat > 0 || self.id == self.process
+    }
+
+    fn note(&mut self, now: Option<Sleep>) -> Sight {
+        let before = std::mem::replace(&mut self.sleep, now);
+        if now.is_some() && now == before {
+            self.heat = self.heat.saturating_sub(1);
+            return Sight::Unchanged;
+        }
+        self.heat = HEAT;
+        if now.is_some() { Sight::Changed } else { Sight::Busy }
+    }
+
     fn read(&mut self, page: Page, bytes: &mut Vec<u8>) -> io::Result<()> {
         let file = match self.files.as_mut().and_then(|files| files[page as usize].take()) {
             Some(file) => file,
@@ -170,29 +203,35 @@ impl Threads {
 
     /// Returns whether all rest now. `may_rest` is asked while they sleep.
     pub(super) fn are_idle(&mut self, may_rest: impl Fn() -> bool) -> bool {
-        loop {
-            if !self.pass(|_before, now| now.is_some()) {
+        for _attempt in 0..ATTEMPTS_MAX {
+            if self.pass(Thread::may_have_run) == Sight::Busy {
                 return false;
             }
             match self.list() {
-                Ok(true) => {}
-                Ok(false) => return may_rest() && self.pass(|before, now| before == now),
-                Err(_) => return false,
+                Ok(true) => continue,
+                Ok(false) if may_rest() => {}
+                _ => return false,
+            }
+            match self.pass(|_thread| true) {
+                Sight::Busy => return false,
+                Sight::Changed => {}
+                Sight::Unchanged => return true,
             }
         }
+        false
     }
 
-    /// Looks at each thread, until one exits or does not pass the test.
-    fn pass(&mut self, test: impl Fn(Option<Sleep>, Option<Sleep>) -> bool) -> bool {
+    /// Looks at the chosen threads, until one is busy or has exited.
+    fn pass(&mut self, is_chosen: impl Fn(&Thread) -> bool) -> Sight {
         let mut exited = Vec::new();
-        let mut has_passed = true;
-        for (key, thread) in &mut self.known {
+        let mut sight = Sight::Unchanged;
+        for (key, thread) in self.known.iter_mut().filter(|(_key, thread)| is_chosen(thread)) {
             match thread.look(&mut self.bytes) {
-                Ok(now) => has_passed = test(std::mem::replace(&mut thread.sleep, now), now),
+                Ok(now) => sight = sight.max(thread.note(now)),
                 Err(error) if has_exited(&error) => exited.push(*key),
-                Err(_) => has_passed = false,
+                Err(_) => sight = Sight::Busy,
             }
-            if !has_passed {
+            if sight == Sight::Busy {
                 break;
             }
         }
@@ -200,17 +239,19 @@ impl Threads {
             self.known.remove(key);
             self.has_orphans = true;
         }
-        has_passed && exited.is_empty()
+        if exited.is_empty() { sight } else { Sight::Busy }
     }
 
     /// Adds new threads and processes. Returns whether there were any. Fails if not all rest.
     fn list(&mut self) -> io::Result<bool> {
-        let mut missing_threads = BTreeMap::<i32, usize>::new();
+        let mut missing_threads = BTreeMap::<i32, isize>::new();
         let mut children = Vec::new();
         for thread in self.known.values_mut() {
-            let threads = thread.sleep.map_or(0, |sleep| sleep.threads);
-            let missing = missing_threads.entry(thread.process).or_insert(threads);
-            *missing = missing.saturating_sub(1);
+            let missing = missing_threads.entry(thread.process).or_default();
+            *missing -= 1;
+            if thread.id == thread.process {
+                *missing += thread.sleep.map_or(0, |sleep| sleep.threads.cast_signed());
+            }
             // The state is `S` before the sleep begins, as while a thread reaps a child.
             if thread.listed != thread.sleep && thread.sleep.is_some_and(|sleep| sleep.shows_wchan)
             {
@@ -247,7 +288,15 @@ impl Threads {
     fn add(&mut self, process: i32, id: i32) {
         let files = (self.known.len() < self.open_max).then(Default::default);
         if let Entry::Vacant(new) = self.known.entry((process, id)) {
-            new.insert(Thread { process, id, start: None, files, sleep: None, listed: None });
+            new.insert(Thread {
+                process,
+                id,
+                start: None,
+                files,
+                sleep: None,
+                heat: HEAT,
+                listed: None,
+            });
         }
     }
 }

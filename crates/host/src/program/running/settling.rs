@@ -5,7 +5,7 @@ use crate::program::{Notice, NoticeBoard, threads::Threads};
 use quorate_system::Child;
 use std::time::Duration;
 use tokio::{
-    task::spawn_blocking,
+    task::yield_now,
     time::{Instant, sleep},
 };
 
@@ -20,7 +20,7 @@ const PAUSE_DIVISOR: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_micros(20);
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
-/// The runtime's timers cannot wait for less.
+/// The runtime's timers cannot wait for less, so a shorter pause blocks it.
 const TIMER_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// After a wait has timed out, only one request in each period waits, and briefly. Without any
@@ -127,8 +127,9 @@ pub(super) async fn pause_after(began: Instant) {
     if length >= TIMER_PAUSE_MIN {
         return sleep(length).await;
     }
-    // This fails only while the runtime shuts down.
-    let _ = spawn_blocking(move || std::thread::sleep(length)).await;
+    // Another thread would cost two more wake-ups, which take longer than this.
+    yield_now().await;
+    std::thread::sleep(length);
 }
 
 #[cfg(test)]
