@@ -16,6 +16,7 @@ mod serial;
 mod session;
 mod signed;
 mod sites;
+mod timers;
 mod workers;
 
 use super::{
@@ -32,7 +33,7 @@ pub(super) struct Scenario {
     pub(super) run: fn(&mut Runner) -> Result<Report, String>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 17] = [
+pub(super) const SCENARIOS: [Scenario; 18] = [
     compare::SCENARIO,
     profile::SCENARIO,
     faults::SCENARIO,
@@ -43,6 +44,7 @@ pub(super) const SCENARIOS: [Scenario; 17] = [
     groups::SCENARIO,
     programs::SCENARIO,
     serial::SCENARIO,
+    timers::SCENARIO,
     workers::SCENARIO,
     layer2::SCENARIO,
     layer2_restarts::SCENARIO,

@@ -58,7 +58,8 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
             let alone = start_alone(runner, FILES, line)?;
             let (alone_us, alone_rate) = measure_alone(runner, alone)?;
             for (label, binary) in &binaries {
-                let (each, rate) = measure_replica(runner, binary, line)?;
+                let (each, rate) =
+                    measure_replica(runner, binary, &["--files", FILES, "--run", line])?;
                 let serial_us = each.program_us + each.guard_us + each.host_us;
                 let times =
                     [alone_us, each.program_us, each.guard_us, each.host_us, each.program_waits];
@@ -89,8 +90,12 @@ fn measure_alone(runner: &mut Runner, alone: System) -> Result<(f64, f64), Strin
 
 /// Gives one replica a core of its own. Returns its costs per write, and the rate at which its
 /// instance executes while it has work. Only that rate includes wake-ups.
-fn measure_replica(runner: &mut Runner, binary: &Path, line: &str) -> Result<(Usage, f64), String> {
-    let options = ["--files", FILES, "--run", line, "--checkpoint-entries=0"];
+pub(super) fn measure_replica(
+    runner: &mut Runner,
+    binary: &Path,
+    program: &[&str],
+) -> Result<(Usage, f64), String> {
+    let options = [program, &["--checkpoint-entries=0"]].concat();
     let cluster =
         System::start_cluster(binary, &runner.dir.join("quorate"), runner.port, &options)?;
     let (own, load) = (&cluster.pids[..1], writes(runner, &cluster));
