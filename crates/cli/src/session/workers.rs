@@ -10,7 +10,7 @@ use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
-    program::{Mechanism, NoticeBoard, Program, ProgramError, ProgramPlan},
+    program::{Mechanism, NoticeBoard, Preamble, Program, ProgramError, ProgramPlan},
 };
 use quorate_session::workers::{Worker, WorkerPool};
 use quorate_system::Restart;
@@ -32,6 +32,16 @@ pub(crate) struct Workers {
     timeout: Duration,
 }
 
+fn check_rules(rules: &Preamble) -> Result<(), &'static str> {
+    if !rules.has(Mechanism::Trace) {
+        return Err("--workers needs `trace` in --agree");
+    }
+    if rules.has(Mechanism::Timers) {
+        return Err("the session tier lacks `timers`, because it has no log for them to follow");
+    }
+    Ok(())
+}
+
 impl Workers {
     /// Opens the relays to the gate, and plans the workers in folders below `home`.
     pub(crate) async fn open(
@@ -43,12 +53,7 @@ impl Workers {
         blocked: Blocked,
     ) -> Result<Self, Failure> {
         Mechanism::Trace.check().map_err(|error| Failure::failed(error.code(), error))?;
-        if !spec.rules().has(Mechanism::Trace) {
-            return Err(Failure::usage("program-options", "--workers needs `trace` in --agree"));
-        }
-        if spec.rules().has(Mechanism::Timers) {
-            return Err(Failure::usage("program-options", "the session tier lacks `timers`"));
-        }
+        check_rules(&spec.rules()).map_err(|reason| Failure::usage("program-options", reason))?;
         // No deployment switches all members at once, so the default must not follow the release.
         let spec = &ProgramSpec { edition: spec.edition.or(Some(1)), ..spec.clone() };
         let mut plans = Vec::new();
@@ -185,4 +190,19 @@ async fn serve(
 
 fn exit_reason(error: &ProgramError) -> ExitReason {
     ExitReason { code: error.code(), reason: error.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workers_need_the_tracer_and_have_no_timers() {
+        let check = |all: &[Mechanism]| {
+            check_rules(&Preamble::NEWEST.with(all.iter().copied().collect(), Vec::new()))
+        };
+        assert_eq!(check(&[Mechanism::Trace]), Ok(()));
+        assert!(check(&[]).unwrap_err().contains("`trace`"));
+        assert!(check(&[Mechanism::Trace, Mechanism::Timers]).unwrap_err().contains("`timers`"));
+    }
 }

@@ -329,9 +329,15 @@ fn the_members_of_all_groups_get_one_fingerprint_and_prefer_their_own_gateways()
 
 #[test]
 fn a_new_gateway_waits_longer_than_its_program_may_take() {
-    for (call_ms, certify_ms) in [(100, 10_000), (15_000, 20_000), (600_000, 600_000)] {
-        let program =
-            Some(ProgramSpec { call_timeout_ms: Some(call_ms), ..ProgramSpec::default() });
+    let settle = Some([quorate_host::program::Mechanism::Settle].into());
+    for (call_ms, mechanisms, certify_ms) in [
+        (100, None, 10_000),
+        (15_000, None, 20_000),
+        (15_000, settle, 65_000),
+        (600_000, None, 600_000),
+    ] {
+        let call_timeout_ms = Some(call_ms);
+        let program = Some(ProgramSpec { call_timeout_ms, mechanisms, ..ProgramSpec::default() });
         let plan = ClusterPlan { program, ..ClusterPlan::example(Path::new("/")) };
         let (file, _) = derive_config(&plan, &oldest_roster(), MemberRole::Replica(ReplicaId(0)));
         let written: ConfigFile = toml::from_str(&crate::init::config_text(&file)).unwrap();

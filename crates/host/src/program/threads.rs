@@ -80,7 +80,7 @@ struct Thread {
 
 /// What a pass finds.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Sight {
+enum Outcome {
     Unchanged,
     /// All sleep, but one has run since its last look.
     Changed,
@@ -93,14 +93,14 @@ impl Thread {
         self.heat > 0 || self.id == self.process
     }
 
-    fn note(&mut self, now: Option<Sleep>) -> Sight {
+    fn note(&mut self, now: Option<Sleep>) -> Outcome {
         let before = std::mem::replace(&mut self.sleep, now);
         if now.is_some() && now == before {
             self.heat = self.heat.saturating_sub(1);
-            return Sight::Unchanged;
+            return Outcome::Unchanged;
         }
         self.heat = HEAT;
-        if now.is_some() { Sight::Changed } else { Sight::Busy }
+        if now.is_some() { Outcome::Changed } else { Outcome::Busy }
     }
 
     fn read(&mut self, page: Page, bytes: &mut Vec<u8>) -> io::Result<()> {
@@ -204,7 +204,7 @@ impl Threads {
     /// Returns whether all rest now. `may_rest` is asked while they sleep.
     pub(super) fn are_idle(&mut self, may_rest: impl Fn() -> bool) -> bool {
         for _attempt in 0..ATTEMPTS_MAX {
-            if self.pass(Thread::may_have_run) == Sight::Busy {
+            if self.pass(Thread::may_have_run) == Outcome::Busy {
                 return false;
             }
             match self.list() {
@@ -213,25 +213,25 @@ impl Threads {
                 _ => return false,
             }
             match self.pass(|_thread| true) {
-                Sight::Busy => return false,
-                Sight::Changed => {}
-                Sight::Unchanged => return true,
+                Outcome::Busy => return false,
+                Outcome::Changed => {}
+                Outcome::Unchanged => return true,
             }
         }
         false
     }
 
     /// Looks at the chosen threads, until one is busy or has exited.
-    fn pass(&mut self, is_chosen: impl Fn(&Thread) -> bool) -> Sight {
+    fn pass(&mut self, is_chosen: impl Fn(&Thread) -> bool) -> Outcome {
         let mut exited = Vec::new();
-        let mut sight = Sight::Unchanged;
+        let mut outcome = Outcome::Unchanged;
         for (key, thread) in self.known.iter_mut().filter(|(_key, thread)| is_chosen(thread)) {
             match thread.look(&mut self.bytes) {
-                Ok(now) => sight = sight.max(thread.note(now)),
+                Ok(now) => outcome = outcome.max(thread.note(now)),
                 Err(error) if has_exited(&error) => exited.push(*key),
-                Err(_) => sight = Sight::Busy,
+                Err(_) => outcome = Outcome::Busy,
             }
-            if sight == Sight::Busy {
+            if outcome == Outcome::Busy {
                 break;
             }
         }
@@ -239,7 +239,7 @@ impl Threads {
             self.known.remove(key);
             self.has_orphans = true;
         }
-        if exited.is_empty() { sight } else { Sight::Busy }
+        if exited.is_empty() { outcome } else { Outcome::Busy }
     }
 
     /// Adds new threads and processes. Returns whether there were any. Fails if not all rest.

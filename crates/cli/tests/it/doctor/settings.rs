@@ -46,6 +46,26 @@ fn work_after_a_response_gets_the_mechanism_settle() {
 }
 
 #[test]
+fn a_program_that_saves_from_a_timer_gets_the_mechanism_timers_and_checkpoints() {
+    let has_timers =
+        crate::machine::require(&[Mechanism::Settle, Mechanism::Offline, Mechanism::Timers]);
+    if !has_timers {
+        return;
+    }
+    let Some(python) = python() else { return };
+    let user = User::new();
+    let write = json!({ "method": "POST", "path": "/note", "body": "green-oolong-77" });
+    user.write("requests", format!("{write}\n{}\n", json!({ "path": "/note" })));
+    std::fs::create_dir(user.path("app")).unwrap();
+    user.write("app/program.py", include_str!("late_save.py"));
+    let doctor = ["doctor", "determinism", "--output=json", "--files=app", "--replay=requests"];
+    let program = ["--agree=trace", "--run", &format!("{python} program.py"), "--pause=0"];
+    let found = user.run(&[&doctor[..], &program].concat()).exits(0).json();
+    let command = found["command"].to_string();
+    assert!(command.contains("timers") && command.contains("--checkpoint-entries"), "{found}");
+}
+
+#[test]
 fn what_no_setting_removes_is_reported_with_the_settings_that_helped() {
     let Some(found) = check("", &["/page", "/load"], "0") else { return };
     let (options, findings) =
