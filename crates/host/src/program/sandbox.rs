@@ -249,14 +249,14 @@ impl Sandbox {
         let compile = || filter::compile(fallbacks, self.edition, self.user_calls());
         let filters = self.kernel.seccomp.then(compile).transpose()?;
         if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
-            mounts::name_host()?;
+            mounts::name_host(image.host_name.as_deref())?;
             overlay::enter(&access, &self.home, (root, image), self.behaviour.is_process_one)?;
             std::fs::create_dir_all(&image.working)
                 .and_then(|()| env::set_current_dir(&image.working))
                 .map_err(mounts::context("the image's working folder"))?;
         } else if self.kernel.has_mounts() {
             let alias = self.is_equal.then_some(Path::new(AGREED_HOME));
-            alias.iter().try_for_each(|_| mounts::name_host())?;
+            alias.iter().try_for_each(|_| mounts::name_host(None))?;
             mounts::enter(&mut access, Some(&self.home), alias, self.kernel.pids)?;
             env::set_current_dir(files::work(alias.unwrap_or(&self.home)))?;
         }

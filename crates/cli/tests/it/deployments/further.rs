@@ -22,7 +22,8 @@ const SAVE: &str = r#"
         tar -C saved -cf $1.tar .
     }
     save app '[ ! -e /quorate/work/quorate/db ] && exec front' 80 0
-    save cache 'exec cache 6379' 6379 0
+    named='read it </proc/sys/kernel/hostname; [ $it = cache ]'
+    save cache "cd /data; $named && exec cache 6379" 6379 0
     save db-1 'exec rows 5432' 5432 1
     save db-2 'exec rows 5432' 5432 2"#;
 

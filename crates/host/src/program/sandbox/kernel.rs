@@ -178,7 +178,7 @@ impl Probe {
             }
             Self::EqualNamespaces { maps_user } => {
                 mounts::prepare(true, maps_user, CapabilitySet::empty())?;
-                mounts::name_host()?;
+                mounts::name_host(None)?;
                 Self::Mounts { pids: true }.run_in_child()?.map_err(io::Error::other)
             }
             Self::Image => {

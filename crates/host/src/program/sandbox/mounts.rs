@@ -80,9 +80,10 @@ pub(super) fn prepare_process_one() -> io::Result<()> {
 }
 
 /// Gives this process a host name that is equal everywhere, and that resolves without a lookup.
-pub(super) fn name_host() -> io::Result<()> {
+pub(super) fn name_host(own: Option<&str>) -> io::Result<()> {
     unshare(UnshareFlags::NEWUTS).map_err(context("a UTS namespace"))?;
-    rustix::system::sethostname(b"localhost").map_err(context("the host name"))
+    rustix::system::sethostname(own.unwrap_or("localhost").as_bytes())
+        .map_err(context("the host name"))
 }
 
 /// Moves this process into a new root. `home` is the program's folder, and a probe has none.

@@ -60,6 +60,8 @@ pub(crate) struct ImageFolders {
     pub(crate) volumes: Vec<Volume>,
     /// The names of the version's further images.
     pub(crate) hosts: Vec<String>,
+    /// A further image's own name. MariaDB's entrypoint deletes its root on a host `localhost`.
+    pub(crate) host_name: Option<String>,
     /// Whether its `work` holds the states of those.
     pub(crate) holds_further: bool,
 }
@@ -246,6 +248,7 @@ impl ImageStart {
                     volumes: Volume::place_all(root.as_path(), rules)?,
                     holds_further: !hosts.is_empty(),
                     hosts,
+                    host_name: None,
                 },
                 root: root.clone(),
                 records_volumes,

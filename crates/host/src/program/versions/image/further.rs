@@ -65,6 +65,7 @@ impl FurtherStart {
         let line = config.line(further.run.clone()).map_err(|_reason| no_command(&name))?;
         let mut image = ImageStart::of(store, &rules, &line)?.ok_or_else(missing)?;
         image.folders.hosts = version.further_names();
+        image.folders.host_name = Some(name.clone());
         Ok(Self { command: rules.join(&line), image, ports, name })
     }
 }

@@ -48,8 +48,10 @@ fn a_start_follows_the_configuration() {
     assert_eq!(json!(start.variables), json!({ "A": "b=c", "HOME": "/home/app" }));
     let volumes = [["Logs", "Logs"], ["data", "srv/shop/data"]]
         .map(|[name, target]| json!({ "name": name, "target": target }));
-    let folders =
-        json!({ "working": "/srv", "volumes": volumes, "holds_further": false, "hosts": [] });
+    let folders = json!({
+        "working": "/srv", "volumes": volumes,
+        "holds_further": false, "hosts": [], "host_name": null,
+    });
     assert_eq!(json!(start.folders), folders);
 }
 
