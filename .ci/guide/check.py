@@ -88,7 +88,7 @@ class Guide:
         page = self.pages["setup"]
         self.create_keys(machines)
         for machine in machines:
-            machine.receive(self.folder / "shop.tar", self.folder / "shop-2.tar")
+            machine.receive(self.folder / "shop.tar")
         outputs = run_at_all(machines, page.take("quorate init"))
         if len({re.findall("fingerprint.*", output)[0] for output in outputs}) != 1:
             raise GuideError("the fingerprints differ")
@@ -106,10 +106,11 @@ class Guide:
 
     def deploy(self, machines: list[Machine]) -> None:
         page = self.pages["deploy"]
+        for machine in machines[:3]:
+            machine.receive(self.folder / "shop-2.tar")
         run_at_all(machines[:2], page.take("quorate deploy --image"))
-        deciding = page.take("quorate deploy --image")
-        machines[2].run(deciding)
-        machines[3].run(Command(deciding.text))
+        machines[2].run(page.take("quorate deploy --image"))
+        wait_for_all(machines)
         check_second_version(machines[0])
         output = machines[0].run(page.take("quorate deploy --again"))
         again = filled(page.take("quorate deploy --again"), "VERSION", output)
@@ -128,8 +129,6 @@ class Guide:
         machine.lose_disk()
         machine.run(page.take("tar"))
         machine.start_replica()
-        machine.run(Command("quorate status | grep deploy-missing"), is_retried=True)
-        machine.run(page.take("quorate deploy"))
         machine.run(page.take("quorate status --check"), is_retried=True)
         check_second_version(machine)
 
@@ -154,8 +153,6 @@ class Guide:
         new.receive(first.replica / "policy.txt", *self.folder.glob("shop*.tar"))
         new.run(page.take("quorate join"))
         self.start([new])
-        new.run(Command("quorate status | grep deploy-missing"), is_retried=True)
-        new.run(Command("quorate deploy --image shop-2.tar"))
         new.run(page.take("quorate status --check"), is_retried=True)
         first.run(page.take("quorate policy chain"))
         check_second_version(new)

@@ -31,7 +31,9 @@ pub use counter::counter_lock_path;
 pub use development::{is_development_name, is_public_development};
 pub use epochs::MembershipConfig;
 pub use groups::GroupsTable;
-pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
+pub use instance::{
+    InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, ShareVersions, is_external,
+};
 pub use layer2::{Layer2Membership, LinkPeer, SequencerTable};
 pub use log::LogTable;
 pub use outbox::{DestinationKind, DestinationTable, DestinationTables, OutboxTable};

@@ -607,6 +607,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
         with: program.further.iter().map(archive_of).collect(),
         with_run: program.further.iter().filter_map(run_of).collect(),
         run: Some(program.run.clone()),
+        share_versions: Some(config::ShareVersions::Both),
         agree: program.rules().names(),
         replace: program.replace.clone(),
         read_routes: program.read_routes.clone(),
@@ -728,8 +729,13 @@ pub(crate) fn config_text_with(file: &ConfigFile, states_body_limit: bool) -> St
     if !limits.is_empty() {
         limits.insert_str(0, "\n[limits]\n");
     }
+    let mut written = ConfigFile { limits: Limits::default(), ..file.clone() };
+    if file.sequencer.is_some() {
+        // A sequencer gets its versions only from its operator.
+        written.instance.share_versions = None;
+    }
     // Serialising these plain fields cannot fail. A replica would refuse an empty file.
-    let text = toml::to_string(&ConfigFile { limits: Limits::default(), ..file.clone() });
+    let text = toml::to_string(&written);
     format!(
         "# The configuration of one {role}. Omitted settings have their defaults.\n\
          # docs/reference/configuration.md lists them all.\n\n{}{limits}",

@@ -43,8 +43,8 @@ pub use config::{
     Config, ConfigError, ConfigFile, DestinationKind, DestinationTable, DestinationTables,
     FRAME_BYTES_MAX, GroupsTable, InstancePlan, InstanceTable, Layer2Membership, LinkPeer,
     ListenTable, LogTable, MembershipConfig, OrderingTable, OutboxTable, PROGRAM_SERVICE,
-    Participation, RestoreMode, START_WAIT_MS_MAX, SequencerTable, SnapshotsTable, TlsTable,
-    WAN_DELAY_MS_MAX, body_bytes_max, chain_limits, counter_lock_path, create_service,
+    Participation, RestoreMode, START_WAIT_MS_MAX, SequencerTable, ShareVersions, SnapshotsTable,
+    TlsTable, WAN_DELAY_MS_MAX, body_bytes_max, chain_limits, counter_lock_path, create_service,
     engine_named, is_development_name, is_external, is_public_development,
 };
 pub use init::{

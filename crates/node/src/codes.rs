@@ -144,11 +144,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          to the sysctl net.ipv4.tcp_allowed_congestion_control, and restart the replica.";
     "deploy-missing":
         "The replicas agreed on a new version of the service's program, but this replica or \
-         sequencer lacks it, so its instance answers nothing. Repeat the others' `quorate deploy` \
-         at this member, with the same --image, or the same --run and --files. Add the --env-file \
-         or the --root that it has inherited. The instance continues within seconds. Until then, \
-         a replica refuses to vote for any other version, unless f + 1 other members have accepted \
-         that, or you pass --unchecked.";
+         sequencer lacks it, so its instance answers nothing. With `share_versions = \"both\"` in \
+         [copy], a replica fetches it, and its status shows the progress or the obstacle. \
+         Otherwise repeat the others' `quorate deploy` at this member, with the same --image, or \
+         the same --run and --files. Add the --env-file or the --root that it has inherited. \
+         Until then, a replica refuses to vote for any other version, unless f + 1 other members \
+         have accepted that, or you pass --unchecked.";
     "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \
          version covers each file's name, contents and executable bit. It excludes .git, linked \

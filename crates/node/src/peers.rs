@@ -2,9 +2,10 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `dispatch` | passes each incoming frame to the inbox, or to one of the next three modules |
+//! | `dispatch` | passes each incoming frame to the inbox, or to one of the next four modules |
 //! | `carrier` | sends large bodies separately from their messages |
 //! | `checkpoints` | compares and fetches the checkpoints of a service's program |
+//! | `versions` | fetches and supplies the versions of that program |
 //! | `secret_shares` | collects the shares of the secret that all replicas have in common |
 //! | `offer_window` | decides when a gateway may offer another large body |
 //! | `offers` | chooses the replicas to which a large body is offered |
@@ -22,3 +23,4 @@ pub(crate) mod pages;
 pub(crate) mod secret_copies;
 pub(crate) mod secret_shares;
 pub(crate) mod sequencers;
+pub(crate) mod versions;

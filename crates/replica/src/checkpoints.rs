@@ -1,7 +1,8 @@
 //! What replicas and sequencers exchange about a service's program.
 //!
 //! A [`CheckpointSync`] compares a replica's checkpoints with those of its peers. It fetches one
-//! with a [`Fetcher`], as a sequencer does. The driver runs both beside the replica.
+//! with a [`Fetcher`], as a sequencer does. The driver runs both beside the replica, and also
+//! fetches the program's [`versions`].
 
 mod dissent;
 mod fetch;
@@ -12,6 +13,7 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod times;
+pub mod versions;
 mod window;
 
 pub use dissent::Dissent;

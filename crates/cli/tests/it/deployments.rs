@@ -3,6 +3,7 @@
 mod accepting;
 mod checkpoints;
 mod dumps;
+mod fetching;
 mod further;
 mod images;
 mod late_programs;
@@ -104,6 +105,20 @@ impl Fixture {
     fn kill(&self, i: usize) {
         let number = self.ready["replicas"][i]["pid"].as_u64().unwrap();
         kill_process(pid(number), Signal::KILL).unwrap();
+    }
+
+    /// Replaces a text in a replica's configuration, and restarts it as [`Self::kill`] does.
+    fn reconfigure(&self, i: usize, old: &str, new: &str) {
+        let path = self.data(i).with_file_name("quorate.toml");
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(text.contains(old), "{text}");
+        fs::write(path, text.replace(old, new)).unwrap();
+        self.kill(i);
+    }
+
+    /// Restarts a replica, which then runs only the versions that its operator supplies.
+    fn stop_fetching(&self, i: usize) {
+        self.reconfigure(i, "share_versions = \"both\"", "share_versions = \"send\"");
     }
 
     /// Waits until all replicas are ready, and their instances are in step.

@@ -76,6 +76,10 @@ pub struct InstanceTable {
     /// `dump-HASH` or `dump-NAME=HASH`, beside `dump-entries-N`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dump_scripts: Vec<PathBuf>,
+    /// Whether the replica exchanges [decided versions](programs.md#fetch-a-version) with the other
+    /// members, including their variables. `both` sends and fetches them, and `send` only sends.
+    /// With either, it deletes unused versions. `init` and `join` write `both`.
+    pub share_versions: Option<ShareVersions>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
     /// retrying a replay that differed.
     pub start_timeout_ms: u64,
@@ -138,6 +142,16 @@ pub struct InstanceTable {
     pub canonical_json: bool,
 }
 
+/// What a replica does with the decided versions of its program.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ShareVersions {
+    /// It sends them to members that lack them, but runs only what its operator has supplied.
+    Send,
+    /// It also fetches those that it lacks.
+    Both,
+}
+
 /// How a replica restores a service instance whose state is unknown.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -163,6 +177,7 @@ impl Default for InstanceTable {
             with: BTreeMap::new(),
             with_run: BTreeMap::new(),
             dump_scripts: Vec::new(),
+            share_versions: None,
             start_timeout_ms: 30_000,
             save_timeout_ms: None,
             keep_killed: None,

@@ -150,7 +150,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
     let optional = kind.strip_prefix("Option<").and_then(|kind| kind.strip_suffix('>'));
     Some(match optional.unwrap_or(kind) {
         "u8" | "u16" | "u32" | "u64" | "usize" => "integer",
-        "String" | "RestoreMode" | "DestinationKind" => "string",
+        "String" | "RestoreMode" | "ShareVersions" | "DestinationKind" => "string",
         "bool" => "boolean",
         "PathBuf" => "path",
         "SocketAddr" => "IP:PORT",

@@ -24,6 +24,7 @@ mod first;
 pub(super) mod image;
 mod inputs;
 pub(super) mod linked;
+mod pieces;
 mod rollback;
 pub(super) mod root;
 mod rules;
@@ -31,8 +32,9 @@ pub(super) mod scripts;
 pub(super) mod system_record;
 mod untrusted;
 
-pub use first::VersionHashes;
+pub use first::{UNKNOWN_FIRST, VersionHashes};
 pub(super) use inputs::PreparedInputs;
+pub use pieces::{IncomingPiece, OpenPiece};
 pub use root::stored::StoredRoots;
 pub use rules::Hints;
 
@@ -139,8 +141,17 @@ impl ProgramVersions {
                 .map_err(&to_error)?;
             return Ok((version, false));
         }
-        sync_all(unfinished).and_then(|()| rename(unfinished, &to)).map_err(&to_error)?;
-        Ok((version, true))
+        sync_all(unfinished).map_err(&to_error)?;
+        Ok((version, self.commit(unfinished, &version).map_err(&to_error)?))
+    }
+
+    /// Gives a durable folder its version's name. Returns `false` if an operator or a fetch has
+    /// stored that version meanwhile.
+    fn commit(&self, unfinished: &Path, version: &Digest) -> io::Result<bool> {
+        match rename(unfinished, &self.folder(version)) {
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(false),
+            renamed => renamed.and(Ok(true)),
+        }
     }
 
     /// Copies a version that this store lacks from another store, if that has it. The readiness

@@ -36,6 +36,12 @@ impl CheckpointStatus {
         }
     }
 
+    /// Returns the newest result.
+    #[must_use]
+    pub fn compared(&self) -> Compared {
+        self.0.borrow().clone()
+    }
+
     pub(crate) fn subscribe(&self) -> watch::Receiver<Compared> {
         self.0.subscribe()
     }

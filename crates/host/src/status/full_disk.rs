@@ -66,6 +66,13 @@ impl DiskMargin {
         self.free_and_margin().0.bytes
     }
 
+    /// Returns the bytes that are free beyond twice the margin.
+    #[must_use]
+    pub fn spare_bytes(&self) -> u64 {
+        let (free, margin) = self.free_and_margin();
+        free.bytes.saturating_sub(margin.bytes.saturating_mul(2))
+    }
+
     /// Whether twice the margin stays free if something else takes this many bytes.
     pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
         let (free, margin) = self.free_and_margin();

@@ -96,6 +96,10 @@ struct Published {
     problem: Option<InstanceProblem>,
     /// Whether that problem keeps the program from getting as far as a request.
     prevents_serving: bool,
+    /// The version whose lack is that problem.
+    missing_version: Option<Digest>,
+    /// A version that is being fetched, and what operators are told about that.
+    fetch: Option<(Digest, String)>,
     /// Whether the program has got a call since it started.
     was_called: bool,
     /// What its image could not see at its last start.
@@ -133,6 +137,23 @@ impl InstanceMetrics {
             self.findings()
                 .map(|it| InstanceProblem { code: REPLAY_DIFFERS, reason: it.to_string() })
         })
+    }
+
+    /// Returns the version that the instance has last found missing, while that is its problem.
+    pub fn missing_version(&self) -> Option<Digest> {
+        let published = locked(&self.published);
+        published.problem.as_ref().and(published.missing_version)
+    }
+
+    /// Publishes how the fetch of a version goes.
+    pub fn publish_fetch(&self, fetch: Option<(Digest, String)>) {
+        locked(&self.published).fetch = fetch;
+    }
+
+    /// Returns that, if it is about the missing version. It replaces the problem's reason.
+    pub fn fetch_report(&self) -> Option<String> {
+        let (version, report) = locked(&self.published).fetch.clone()?;
+        (self.missing_version() == Some(version)).then_some(report)
     }
 
     /// Returns whether the program will not serve without help, as far as that is known. One that
@@ -229,6 +250,10 @@ impl InstanceMetrics {
         if !is_final || published.problem.is_none() {
             published.problem = Some(loss.problem());
             published.prevents_serving = loss.prevents_serving();
+            published.missing_version = match loss {
+                StateLoss::MissingVersion(version) => Some(*version),
+                _ => None,
+            };
         }
     }
 

@@ -32,8 +32,9 @@ pub(crate) enum StateLoss {
     Program(#[from] ProgramError),
     /// The log switches to a version of the program that this replica does not have.
     #[error(
-        "the log switches to version {0} of the service's program, which is missing here: repeat \
-         its `quorate deploy` at this member, with the same --image, or --run and --files"
+        "the log switches to version {0} of the service's program, which is missing here: unless \
+         this member fetches it (`copy.share_versions`), repeat its `quorate deploy` here, with \
+         the same --image, or --run and --files"
     )]
     MissingVersion(Digest),
     /// The replica restarted or lost its disk, so it does not know what the instance executed.

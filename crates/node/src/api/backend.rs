@@ -405,6 +405,7 @@ impl Node {
         let url = instance.address().unwrap_or_else(|| self.config.file().service.clone());
         let (code, mut reason) =
             instance.problem().map(|it| (it.code.to_owned(), it.reason)).unzip();
+        reason = instance.fetch_report().or(reason);
         let version = instance.version().map(|version| version.to_string());
         let (state, difference) = (state.name().to_owned(), instance.difference());
         let sandbox = self.config.sandbox().ok().flatten();

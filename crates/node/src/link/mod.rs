@@ -154,6 +154,7 @@ struct Outgoing {
     /// Whether it did not know messages about reads then.
     lacks_reads: AtomicBool,
     takes_approvals: AtomicBool,
+    takes_versions: AtomicBool,
     /// The difference in policy or settings that prevents the link, if any.
     mismatch: Mutex<Option<String>>,
 }
@@ -172,6 +173,7 @@ pub(crate) struct LinkState {
     /// Whether the peer can be reached now, and reaches this replica.
     pub(crate) up: bool,
     pub(crate) takes_approvals: bool,
+    pub(crate) takes_versions: bool,
     /// The difference in policy or settings that prevents the link, if any.
     pub(crate) mismatch: Option<String>,
     /// The bytes that wait in its queue.
@@ -290,6 +292,7 @@ impl Links {
             peer,
             up: link.directions.are_up(),
             takes_approvals: link.takes_approvals.load(Relaxed),
+            takes_versions: link.takes_versions.load(Relaxed),
             mismatch: locked(&link.mismatch).clone(),
             waiting_bytes: link.queue.bytes() + link.bulk.bytes(),
             dropped: link.queue.dropped() + link.bulk.dropped(),
@@ -324,6 +327,7 @@ impl<R: Receive> LinkStarter<R> {
             needs_quoted_keys,
             lacks_reads,
             takes_approvals,
+            takes_versions: AtomicBool::new(false),
             mismatch,
         });
         let connector = self.identity.connector(peer.key)?;
@@ -381,6 +385,7 @@ async fn keep_dialling(
                 outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
                 outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 outgoing.takes_approvals.store(tls::takes_approvals(&link), Relaxed);
+                outgoing.takes_versions.store(tls::takes_versions(&link), Relaxed);
                 outgoing.takes_bulk.store(tls::tolerates_queues(&link), Relaxed);
                 receive.release(peer.id, tls::tolerates_queues(&link));
                 set_up(true);

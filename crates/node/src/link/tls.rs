@@ -17,7 +17,8 @@
 //!
 //! `/queues` before `/members` announces timers that tolerate queues, and that the replica accepts
 //! long pages and a second connection. That one is dialled with the single suffix
-//! `/bulk/settings`.
+//! `/bulk/settings`. `/versions` before `/queues` announces the frames about the program's versions
+//! and about erasure.
 //!
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
 //! settings. A sequencer's key is accepted only with that name, and a replica's key never is.
@@ -78,6 +79,9 @@ const MEMBERS: &str = "/members/reads/bare-keys/settings";
 /// The suffix of a release that also times only each sender's oldest request.
 const QUEUES: &str = "/queues/members/reads/bare-keys/settings";
 
+/// The suffix of a release that also fetches versions.
+const VERSIONS: &str = "/versions/queues/members/reads/bare-keys/settings";
+
 /// The suffix of a peer's second connection.
 const BULK: &str = "/bulk/settings";
 
@@ -137,7 +141,8 @@ struct LinkProtocol {
 impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
         let prefix = format!("quorate-replica/{LINK_VERSION}/{chain}");
-        let suffixes = [QUEUES, MEMBERS, READS, BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
+        let of_policy = format!("/{policy}");
+        let suffixes = [VERSIONS, QUEUES, MEMBERS, READS, BARE_KEYS, SETTINGS, &of_policy, ""];
         let offered = suffixes.map(|suffix| format!("{prefix}{suffix}").into_bytes()).into();
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
         Self { offered, settings: Arc::new(settings), compared: Compared::All, epochs: None }
@@ -411,6 +416,11 @@ pub(super) fn takes_approvals(link: &client::TlsStream<TcpStream>) -> bool {
 /// Whether the peer lets requests wait for a proposer's budget.
 pub(super) fn tolerates_queues(link: &client::TlsStream<TcpStream>) -> bool {
     link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(QUEUES.as_bytes()))
+}
+
+/// Whether the peer knows the frames about versions and about erasure.
+pub(super) fn takes_versions(link: &client::TlsStream<TcpStream>) -> bool {
+    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(VERSIONS.as_bytes()))
 }
 
 /// Whether this is the peer's second connection.

@@ -144,7 +144,8 @@ impl Checkpoints {
         let decided = status.latest().replica.and_then(|replica| replica.deployments.version);
         let missing = if instance.problem().is_none_or(|problem| problem.code != DEPLOY_MISSING) {
             None
-        } else if decided == instance.version() {
+        } else if decided == instance.version() || decided.is_none() && self.states.has_kept_state()
+        {
             Some(MissingVersion::Running)
         } else {
             Some(MissingVersion::Replaced)

@@ -8,12 +8,16 @@ use crate::{
         checkpoints::Checkpoints,
         secret_copies::SecretCopies,
         secret_shares::SecretShares,
+        versions::VersionExchange,
     },
     status::NodeStatus,
 };
 use bytes::Bytes;
 use quorate_config::FRAME_BYTES_MAX;
-use quorate_replica::{checkpoints::StateMessage, packing::Packed};
+use quorate_replica::{
+    checkpoints::{StateMessage, versions::VersionMessage},
+    packing::Packed,
+};
 use quorate_types::{ReplicaId, Wire};
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -33,11 +37,13 @@ pub(crate) struct Dispatcher<M> {
     pub(crate) secret: Option<Arc<SecretCopies>>,
     /// `None` if the replica runs no program.
     pub(crate) checkpoints: Option<Arc<Checkpoints>>,
+    /// Likewise.
+    pub(crate) versions: Option<Arc<VersionExchange>>,
 }
 
 impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     fn is_bulk(frame: &[u8]) -> bool {
-        carrier::is_piece(frame) || StateMessage::is_part(frame)
+        carrier::is_piece(frame) || StateMessage::is_part(frame) || VersionMessage::is_part(frame)
     }
 
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
@@ -46,6 +52,7 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
             || self.status.reachability.is_member(from)
                 && self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes))
             || self.checkpoints.as_ref().is_some_and(|it| it.receive(from, &bytes))
+            || self.versions.as_ref().is_some_and(|versions| versions.receive(from, &bytes))
         {
             return Ok(());
         }
@@ -115,6 +122,7 @@ mod tests {
             shares: None,
             secret: None,
             checkpoints: None,
+            versions: None,
         };
         let slots: Vec<_> = (0..5_000).map(Slot).collect();
         let wire = slots.to_wire();

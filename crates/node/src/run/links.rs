@@ -13,6 +13,7 @@ use crate::{
         secret_copies::SecretCopies,
         secret_shares::SecretShares,
         sequencers::{ServerEvent, ServerFeed},
+        versions::VersionExchange,
     },
     status::NodeStatus,
     tasks,
@@ -53,21 +54,8 @@ pub(super) fn start_links(
         .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
         .collect();
     let (shares, checkpoints) = (SecretShares::open(config), lasting.checkpoints());
-    let carrier = BodyCarrier::new(carrier::CarrierParts {
-        me: config.me(),
-        committee,
-        outlines: config.rules() >= ChainRules::V2,
-        // CometBFT divides its blocks into parts itself.
-        inline_bytes: if config.engine() == EngineKind::CometBft {
-            LARGE_BYTES
-        } else {
-            MEDIUM_BYTES
-        },
-        inbox: Arc::clone(inbox),
-        malformed: status.metrics.messages_malformed.clone(),
-        is_forward: |message| matches!(message, Message::Forward(_)),
-        is_transfer: |message| matches!(message, Message::Sync(_)),
-    });
+    let carrier = carrier_of(config, inbox, status);
+    let versions = VersionExchange::open(config, log, status);
     let secret = SecretCopies::open(config);
     let receive = Arc::new(Dispatcher {
         secret: Some(secret.clone()),
@@ -76,6 +64,7 @@ pub(super) fn start_links(
         status: Arc::clone(status),
         shares: shares.clone(),
         checkpoints: checkpoints.clone(),
+        versions: versions.clone(),
     });
     let server = (!config.layer2().is_empty()).then(ServerFeed::new);
     let sequencers = server.iter().flat_map(|(feed, _)| feed.links(&config.sequencer_keys()));
@@ -98,12 +87,33 @@ pub(super) fn start_links(
             SignatureCollector::new(config.me(), config.policy().clone(), keys.cosigner());
         tasks::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status), signatures));
     }
+    if let Some(versions) = versions {
+        versions.start(config, links.clone(), status);
+    }
     let faults = Arc::new(Faults::new(links.clone(), config));
     let sender = Arc::clone(&faults);
     carrier.start(Box::new(move |to, frame| sender.send(to, frame)));
     let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
     let pages = pages.map_err(RunError::no_thread)?;
     Ok(PeerServices { links, faults, carrier, pages, secret, server })
+}
+
+fn carrier_of(config: &Config, inbox: &Arc<Inbox>, status: &NodeStatus) -> Arc<BodyCarrier> {
+    BodyCarrier::new(carrier::CarrierParts {
+        me: config.me(),
+        committee: config.committee(),
+        outlines: config.rules() >= ChainRules::V2,
+        // CometBFT divides its blocks into parts itself.
+        inline_bytes: if config.engine() == EngineKind::CometBft {
+            LARGE_BYTES
+        } else {
+            MEDIUM_BYTES
+        },
+        inbox: Arc::clone(inbox),
+        malformed: status.metrics.messages_malformed.clone(),
+        is_forward: |message| matches!(message, Message::Forward(_)),
+        is_transfer: |message| matches!(message, Message::Sync(_)),
+    })
 }
 
 fn unusable(error: rustls::Error) -> RunError {

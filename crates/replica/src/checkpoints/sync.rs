@@ -22,10 +22,10 @@ use quorate_types::{Committee, Index, ReplicaId, Signature, Tally, Wire as _, Wi
 pub const PERIOD_MS: u64 = 2_000;
 
 /// How long a replica waits for a part before it asks another peer, at first.
-const PART_TIMEOUT_MS: u64 = 3 * PERIOD_MS;
+pub(super) const PART_TIMEOUT_MS: u64 = 3 * PERIOD_MS;
 
 /// The most parts that a replica has in flight.
-const PARTS_MAX: usize = 4;
+pub(super) const PARTS_MAX: usize = 4;
 
 /// A checkpoint is overdue once the log has grown by this many times their spacing.
 const OVERDUE_SPACINGS: u64 = 3;

@@ -88,4 +88,12 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
         .exits(0);
     assert_eq!(fixture.count(2).exits(0).stdout, "2103 in 2");
     assert!(!fixture.data(2).join("program/work/quorate/cache").exists());
+
+    // A replica that has lost its disk fetches the dump, both images and the script.
+    fs::rename(fixture.data(3), fixture.user.path("lost")).unwrap();
+    fixture.kill(3);
+    let count = fixture.data(3).join("program/work/quorate/db/data/count");
+    wait_for("the fetched version", || {
+        fs::read_to_string(&count).is_ok_and(|text| text.trim() == "2103")
+    });
 }

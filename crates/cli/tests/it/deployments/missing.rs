@@ -4,7 +4,7 @@ use super::Fixture;
 use crate::{binary::Run, running::wait_for};
 
 impl Fixture {
-    fn deploy_as(&self, operator: usize, options: &str) -> Run {
+    pub(super) fn deploy_as(&self, operator: usize, options: &str) -> Run {
         let config = format!("--config=cluster/r{operator}/quorate.toml");
         let version = ["deploy", &config, "--run", &self.line, "--files", "app"];
         self.user.run(&Vec::from_iter(version.into_iter().chain(options.split_whitespace())))
@@ -25,6 +25,8 @@ impl Fixture {
 #[test]
 fn a_repeated_command_without_its_inherited_options_supplies_the_version_or_is_refused() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
+    fixture.stop_fetching(0);
+    fixture.wait_until_serving();
     assert_eq!(fixture.count(1).exits(0).stdout, "1");
     fixture.user.write("shop.env", "KEY=new");
     fixture.deploy_without_r0("{} second", "--env-file shop.env --checkpoint-entries 7777");

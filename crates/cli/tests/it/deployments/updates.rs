@@ -88,7 +88,7 @@ fn a_chain_adopts_a_root_and_each_request_keeps_the_root_that_executed_it() {
     }
     fixture.wait_for_count(4);
     fs::remove_dir_all(fixture.data(1).join("versions/roots")).unwrap();
-    fixture.kill(1);
+    fixture.stop_fetching(1);
     wait_for("the loss", || {
         fixture.status(1).unwrap_or_default()["copy"]["code"] == "deploy-missing"
     });

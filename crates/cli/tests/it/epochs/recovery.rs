@@ -110,6 +110,8 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     set_interval(&members, 0);
     members.kill(7);
     fs::rename(user.path("cluster/r7/data"), user.path("lost-7")).unwrap();
+    let text = fs::read_to_string(user.path(&config(7))).unwrap();
+    user.write(&config(7), text.replace("share_versions = \"both\"", ""));
     members.launch(7);
     wait_for("a fetched state", || members.status(7)["copy"]["code"] == "deploy-missing");
     wait_for("the version", || {

@@ -89,7 +89,7 @@ impl KernelFeatures {
     }
 
     /// Refuses a system on which a stranger's program could reach its user's files or sockets.
-    pub(super) fn check_holds_stranger(&self, exceptions: &SandboxExceptions) -> io::Result<()> {
+    pub fn check_holds_stranger(&self, exceptions: &SandboxExceptions) -> io::Result<()> {
         let essential = ["files", "truncation", "file-modes", "unix-sockets"];
         let gaps = self.status(exceptions).not_enforced;
         match gaps.iter().find(|gap| essential.contains(&gap.name.as_str())) {

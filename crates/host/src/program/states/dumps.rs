@@ -38,7 +38,7 @@ use std::{
 };
 
 const PENDING_MARK: &str = "pending";
-const DOUBTED_FOLDER: &str = "doubted";
+pub(super) const DOUBTED_FOLDER: &str = "doubted";
 const BEFORE_DUMP_FOLDER: &str = "before-dump";
 
 /// What has caused a dump that still needs a call.

@@ -2,17 +2,24 @@
 
 use super::{
     KeptStates,
+    dumps::DOUBTED_FOLDER,
     kept_layer::{self, KeptLayer},
-    manifest::{Form, Manifest},
+    manifest::{Form, Manifest, read_manifest},
+    packed::read_head,
 };
 use crate::program::{FilesError, ProgramPlan, files, plan::InheritedFiles};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
+    collections::BTreeSet,
+    io::{self, Cursor},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
+
+/// The manifest of a packed state ends before this offset.
+const MANIFEST_END_MAX: u64 = 256;
 
 /// The point in the log from which an instance starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -187,6 +194,27 @@ impl KeptStates {
         rules.checkpoint_entries.or(configured).is_some()
             || rules.again.is_some()
             || rules.edition >= 2
+    }
+
+    /// Returns the versions that kept states name. Fails if a manifest is unreadable.
+    pub fn named_versions(&self) -> Result<BTreeSet<Digest>, FilesError> {
+        let mut manifests = Vec::new();
+        for folder in self.kept_folders().chain([self.path().join(DOUBTED_FOLDER)]) {
+            match read_manifest(&folder) {
+                Some(manifest) => manifests.push(manifest),
+                None if matches!(folder.join("note").try_exists(), Ok(false)) => {}
+                None => return Err(FilesError::at(&folder)(io::ErrorKind::InvalidData.into())),
+            }
+        }
+        // A state that was fetched may have outlasted its folder.
+        for state in self.offered() {
+            let head = self.read_part(&state, 0, MANIFEST_END_MAX);
+            let head = head.and_then(|bytes| read_head(&mut Cursor::new(bytes)));
+            manifests.push(head.map_err(FilesError::at(self.path()))?.0);
+        }
+        let named =
+            manifests.iter().flat_map(|manifest| [Some(manifest.version), manifest.shipped]);
+        Ok(named.flatten().collect())
     }
 
     /// Whether the newest kept state belongs to a version that is missing here.

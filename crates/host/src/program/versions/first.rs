@@ -12,6 +12,9 @@ use std::{fs, io, path::Path};
 
 const FILES_HASH_FILE: &str = "files-hash";
 
+/// Stands for the first version at a member that has joined without it, until its peers name it.
+pub const UNKNOWN_FIRST: Digest = Digest::ZERO;
+
 /// What identifies a version.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct VersionHashes {

@@ -8,9 +8,35 @@ use super::{
         further::{FurtherStart, check_ports},
     },
 };
-use crate::program::{DumpScript, FilesError, Preamble, ProgramPlan};
+use crate::program::{DumpScript, FilesError, Preamble, ProgramPlan, RootId};
 use quorate_types::Digest;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::PathBuf};
+
+/// One of them.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Input {
+    Root { id: RootId, option: &'static str },
+    Variables(Digest),
+    Script(Digest),
+}
+
+impl Input {
+    fn hash(self) -> Digest {
+        match self {
+            Self::Root { id, .. } => id.hash(),
+            Self::Variables(hash) | Self::Script(hash) => hash,
+        }
+    }
+
+    /// Returns the option that supplies it.
+    fn option(self) -> &'static str {
+        match self {
+            Self::Root { option, .. } => option,
+            Self::Variables(_) => "--env-file",
+            Self::Script(_) => "--dump",
+        }
+    }
+}
 
 /// What a start takes from them.
 pub(in crate::program) struct PreparedInputs {
@@ -48,25 +74,37 @@ impl ProgramVersions {
         Ok(PreparedInputs { image, further, variables })
     }
 
+    /// Returns all inputs of a stored version.
+    pub(super) fn inputs_of(&self, version: &Digest) -> Vec<Input> {
+        let rules = self.rules_of(version).unwrap_or_default();
+        let root = rules.root_id().map(|id| Input::Root { id, option: id.option() });
+        let variables = rules.env_file_hash().map(Input::Variables);
+        let further = rules.further_ids().map(|(_name, id)| Input::Root { id, option: "--with" });
+        let scripts = rules.scripts().map(Input::Script);
+        root.into_iter().chain(variables).chain(further).chain(scripts).collect()
+    }
+
+    /// Returns the one with this hash.
+    pub(super) fn input_of(&self, version: &Digest, hash: &Digest) -> Option<Input> {
+        self.inputs_of(version).into_iter().find(|input| input.hash() == *hash)
+    }
+
+    pub(super) fn input_path(&self, input: Input) -> PathBuf {
+        match input {
+            Input::Root { id, .. } => self.roots().archive(id).path,
+            Input::Variables(hash) => self.env_file_path(&hash),
+            Input::Script(hash) => self.script_path(&hash),
+        }
+    }
+
     /// Returns what a stored version lacks: each option that supplies something, with its hash.
     pub fn missing_inputs(&self, version: &Digest) -> Vec<(&'static str, Digest)> {
-        let (rules, mut missing) = (self.rules_of(version).unwrap_or_default(), Vec::new());
-        if let Some(root) = rules.root_id()
-            && !self.roots().archive(root).path.exists()
-        {
-            missing.push((root.option(), root.hash()));
-        }
-        if let Some(hash) = rules.env_file_hash()
-            && !self.env_file_path(&hash).exists()
-        {
-            missing.push(("--env-file", hash));
-        }
-        let further =
-            rules.further_ids().filter(|(_name, id)| !self.roots().archive(*id).path.exists());
-        missing.extend(further.map(|(_name, id)| ("--with", id.hash())));
-        let scripts = rules.scripts().filter(|hash| !self.has_script(hash));
-        missing.extend(scripts.map(|hash| ("--dump", hash)));
-        missing
+        let is_missing = |input: &Input| match input {
+            Input::Script(hash) => !self.has_script(hash),
+            _ => !self.input_path(*input).exists(),
+        };
+        let missing = self.inputs_of(version).into_iter().filter(is_missing);
+        missing.map(|input| (input.option(), input.hash())).collect()
     }
 
     /// Whether a version is stored with everything that it needs.

@@ -125,18 +125,23 @@ impl LinkedFiles {
         Ok(found)
     }
 
-    /// Finds the hashed entries beside a stored version's `files`, and reads nothing else.
-    pub(crate) fn find_hashed(files: &Path) -> io::Result<Self> {
-        let (mut found, from) =
-            (Self { is_confined: true, ..Self::default() }, files.canonicalize()?);
+    /// Finds the entries beside a stored version's `files`, and reads nothing else.
+    pub(crate) fn find_confined(files: &Path) -> io::Result<Self> {
+        let mut found = Self { is_confined: true, ..Self::default() };
+        let from = files.canonicalize()?;
         for name in outward_links(files)? {
             let root = folder_of(&from).join(&name);
             if root.canonicalize().is_ok_and(|real| real == root) {
                 found.add_tree(name, root, files, &from)?;
             }
         }
-        let names = found.hashed().map(|entry| entry.map(|(name, _)| name.to_owned()));
-        let hashed = names.collect::<io::Result<BTreeSet<_>>>()?;
+        Ok(found)
+    }
+
+    /// Like [`Self::find_confined`], with only the hashed entries.
+    pub(crate) fn find_hashed(files: &Path) -> io::Result<Self> {
+        let mut found = Self::find_confined(files)?;
+        let hashed = BTreeSet::from_iter(found.hashed_names().map(|(name, _)| name.to_owned()));
         found.entries.retain(|name, _| hashed.contains(name));
         Ok(found)
     }
@@ -196,32 +201,53 @@ impl LinkedFiles {
         Ok(())
     }
 
-    /// Returns the path, kind and hash of each file and link that the version's hash covers.
-    pub(crate) fn hashed(&self) -> impl Iterator<Item = io::Result<(&Path, (char, Digest))>> {
+    /// Whether a folder holds a native module that was compiled here, with this machine's paths.
+    fn is_compiled(&self, name: &Path) -> bool {
+        name.ends_with("build") && self.entries.contains_key(&name.with_file_name("binding.gyp"))
+    }
+
+    pub(crate) fn has_compiled_module(&self) -> bool {
+        self.entries.keys().any(|name| self.is_compiled(name))
+    }
+
+    fn is_hashed(&self, name: &Path, entry: &Entry) -> bool {
         let is_local = |part: &OsStr| {
-            UNHASHED.iter().any(|it| part.as_encoded_bytes().starts_with(it.as_bytes()))
+            UNHASHED.iter().any(|start| part.as_encoded_bytes().starts_with(start.as_bytes()))
         };
-        self.entries.iter().filter_map(move |(name, entry)| {
-            let root = name.ancestors().take_while(|it| self.entries.contains_key(*it)).last()?;
-            // A native module that was compiled here holds this machine's paths.
-            let is_compiled = |it: &Path| {
-                it.ends_with("build")
-                    && self.entries.contains_key(&it.with_file_name("binding.gyp"))
-            };
+        let root = name.ancestors().take_while(|above| self.entries.contains_key(*above)).last();
+        let has_hash = match entry {
+            Entry::File(..) => true,
+            Entry::Link(target) => target.is_relative(),
+            Entry::Folder => false,
+        };
+        has_hash
+            && root.is_some_and(|root| root.ends_with("node_modules"))
+            && !name.iter().any(is_local)
+            && !name.ancestors().any(|above| self.is_compiled(above))
+    }
+
+    fn hashed_entries(&self) -> impl Iterator<Item = (&Path, &Entry)> {
+        let entries = self.entries.iter().map(|(name, entry)| (name.as_path(), entry));
+        entries.filter(|(name, entry)| self.is_hashed(name, entry))
+    }
+
+    /// Returns the path of each file and link that the version's hash covers, and a link's target.
+    pub(crate) fn hashed_names(&self) -> impl Iterator<Item = (&Path, Option<&Path>)> {
+        self.hashed_entries().map(|(name, entry)| match entry {
+            Entry::Link(target) => (name, Some(target.as_path())),
+            _ => (name, None),
+        })
+    }
+
+    /// Returns the path, kind and hash of each of those.
+    pub(crate) fn hashed(&self) -> impl Iterator<Item = io::Result<(&Path, (char, Digest))>> {
+        self.hashed_entries().filter_map(|(name, entry)| {
             let hash = match entry {
-                _ if !root.ends_with("node_modules")
-                    || name.iter().any(is_local)
-                    || name.ancestors().any(is_compiled) =>
-                {
-                    return None;
-                }
                 Entry::File(path, _) => hash_entry(path),
-                Entry::Link(it) if it.is_relative() => {
-                    Ok(('l', sha256(it.as_os_str().as_encoded_bytes())))
-                }
-                Entry::Link(_) | Entry::Folder => return None,
+                Entry::Link(target) => Ok(('l', sha256(target.as_os_str().as_encoded_bytes()))),
+                Entry::Folder => return None,
             };
-            Some(hash.map(|it| (name.as_path(), it)))
+            Some(hash.map(|hash| (name, hash)))
         })
     }
 
@@ -308,9 +334,10 @@ pub(crate) fn relink(files: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Points a version's outward links at the folder beside it, even if that lacks their target.
-pub(crate) fn confine(files: &Path) -> io::Result<()> {
-    let folder = folder_of(&files.canonicalize()?);
+/// Points a version's outward links at the folder beside `final_files`, even if that lacks their
+/// target. That is the absolute path which `files` has, or will have.
+pub(crate) fn point_at(files: &Path, final_files: &Path) -> io::Result<()> {
+    let folder = folder_of(final_files);
     outward_links(files)?.iter().try_for_each(|name| replace_link(files, name, &folder.join(name)))
 }
 

@@ -117,7 +117,7 @@ impl DumpScript {
 }
 
 impl ProgramVersions {
-    fn script_path(&self, hash: &Digest) -> PathBuf {
+    pub(super) fn script_path(&self, hash: &Digest) -> PathBuf {
         self.roots().folder(hash).with_extension("script")
     }
 

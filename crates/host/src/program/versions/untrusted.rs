@@ -8,7 +8,7 @@ use super::{
     linked::{self, LinkedFiles},
 };
 use crate::program::{
-    FilesError,
+    FilesError, Preamble,
     files::{LINKED, list_files, remove},
 };
 use quorate_types::Digest;
@@ -47,38 +47,51 @@ impl ProgramVersions {
             }
         }
         copy_own_parts(from, &to)?;
-        let (original, files) = (from.join("files"), to.join("files"));
-        let links = linked::outward_links(&files)?;
-        let is_contained = self.rules_of(version).is_some_and(|rules| rules.contained);
-        let is_optional =
-            |link: &Path| is_contained && LINKED.iter().any(|name| link.ends_with(name));
-        if let Some(link) = links.iter().find(|link| !is_optional(link)) {
-            return Err(io::Error::other(format!(
-                "its hash does not cover {link:?}; deploy such dependencies in a root or an image"
-            )));
+        let files = to.join("files");
+        if let Some(link) = find_unhashed_link(&files, &self.rules_of(version).unwrap_or_default())?
+        {
+            return Err(unhashed(&link));
         }
-        if !links.is_empty() {
-            LinkedFiles::find_hashed(&original)?.write(&files)?;
-            linked::confine(&files)?;
+        if !linked::outward_links(&files)?.is_empty() {
+            LinkedFiles::find_hashed(&from.join("files"))?.write(&files)?;
         }
-        let top = to.canonicalize()?;
-        let leaves = |name: &PathBuf| {
-            top.join(name).canonicalize().is_ok_and(|real| !real.starts_with(&top))
-        };
-        if let Some(link) = list_files(&top)?.into_iter().find(leaves) {
-            return Err(io::Error::other(format!("the link {link:?} leaves it")));
-        }
-        check_hash(&to, version)?;
-        let modules = links.iter().filter(|link| link.ends_with("node_modules"));
-        let modules = modules.map(|link| linked::folder_of(&files).join(link));
-        modules.filter(|folder| folder.is_dir()).try_for_each(|folder| link_commands(&folder))
+        confine_and_check(&to, version)
     }
+}
+
+/// Returns a link out of a version's files to something that it needs, and no hash covers.
+pub(super) fn find_unhashed_link(files: &Path, rules: &Preamble) -> io::Result<Option<PathBuf>> {
+    let is_optional =
+        |link: &Path| rules.contained && LINKED.iter().any(|name| link.ends_with(name));
+    Ok(linked::outward_links(files)?.into_iter().find(|link| !is_optional(link)))
+}
+
+pub(super) fn unhashed(link: &Path) -> io::Error {
+    io::Error::other(format!(
+        "its hash does not cover {link:?}; deploy such dependencies in a root or an image"
+    ))
+}
+
+/// Makes sure that a folder holds this version, and that none of its links leads elsewhere.
+pub(super) fn confine_and_check(folder: &Path, version: &Digest) -> io::Result<()> {
+    let top = folder.canonicalize()?;
+    let files = top.join("files");
+    linked::point_at(&files, &files)?;
+    let leaves =
+        |name: &PathBuf| top.join(name).canonicalize().is_ok_and(|real| !real.starts_with(&top));
+    if let Some(link) = list_files(&top)?.into_iter().find(leaves) {
+        return Err(io::Error::other(format!("the link {link:?} leaves it")));
+    }
+    check_hash(folder, version)?;
+    let links = linked::outward_links(&files)?;
+    let modules = links.iter().filter(|link| link.ends_with("node_modules"));
+    let modules = modules.map(|link| linked::folder_of(&files).join(link));
+    modules.filter(|folder| folder.is_dir()).try_for_each(|folder| link_commands(&folder))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::Preamble;
     use std::fs;
 
     /// Stores a version with these files, and lets `change` alter it. Returns the copy's folder, or

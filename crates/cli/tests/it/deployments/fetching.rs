@@ -1,0 +1,50 @@
+//! A replica fetches the decided versions that it lacks.
+
+use super::Fixture;
+use crate::running::wait_for;
+use std::fs;
+
+impl Fixture {
+    fn stored_variables(&self, i: usize) -> String {
+        let entries = fs::read_dir(self.data(i).join("versions/roots")).into_iter().flatten();
+        entries.map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap()).collect()
+    }
+
+    fn reason(&self, i: usize) -> String {
+        self.status(i).unwrap_or_default()["copy"]["reason"].to_string()
+    }
+}
+
+#[test]
+fn the_fourth_member_gets_the_decided_version_and_no_proposed_one() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    if !fixture.has("namespaces") {
+        return;
+    }
+    assert_eq!(fixture.count(0).exits(0).stdout, "1");
+    fixture.user.write("mistaken.env", "KEY=mistaken");
+    fixture.deploy_as(1, "--env-file mistaken.env --discard /").exits(0);
+    fixture.user.write("shop.env", "KEY=decided");
+    fixture.user.write("app/form", "{} second");
+    for operator in 1..4 {
+        fixture.deploy_as(operator, "--env-file shop.env --start-wait-ms 7 --discard /").exits(0);
+    }
+    assert_eq!(fixture.count(1).exits(0).stdout, "2 second");
+    fixture.wait_for_count(2);
+    assert_eq!(fixture.stored_variables(0), "KEY=\"decided\"\n");
+    let version = fixture.status(0).unwrap()["copy"]["version"].take();
+    let folder = fixture.data(0).join("versions").join(version.as_str().unwrap());
+    assert_eq!(fs::read_to_string(folder.join("ready")).unwrap(), "[null,7]");
+    assert!(fixture.deploy_as(0, "").exits(0).stderr.contains("already deployed"));
+
+    // Without the setting, a member sends nothing, and one supplier is not enough.
+    for member in [1, 2] {
+        fixture.reconfigure(member, "share_versions = \"both\"", "");
+        fixture.wait_until_serving();
+    }
+    fs::remove_dir_all(folder).unwrap();
+    fixture.kill(0);
+    wait_for("the obstacle", || fixture.reason(0).contains("too few members have set"));
+    fixture.deploy_as(0, "--env-file shop.env").exits(0);
+    fixture.wait_for_count(2);
+}
