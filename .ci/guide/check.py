@@ -150,7 +150,7 @@ class Guide:
         for machine in others:
             wait_for_proposal(machine)
             machine.run(Command(filled(accept, "ID", proposal).text))
-        new.receive(first.replica / "policy.txt", *self.folder.glob("shop*.tar"))
+        new.receive(first.replica / "policy.txt")
         new.run(page.take("quorate join"))
         self.start([new])
         new.run(page.take("quorate status --check"), is_retried=True)

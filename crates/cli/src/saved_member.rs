@@ -20,7 +20,17 @@ pub(crate) fn first_version(
     console: &Console,
 ) -> Result<Option<ProgramSpec>, Failure> {
     let table = &saved.file().instance;
-    let Some((plan, run)) = saved.program().zip(table.run.clone()) else { return Ok(None) };
+    let Some(plan) = saved.program() else { return Ok(None) };
+    let own = ProgramSpec {
+        readiness: table.readiness(),
+        start_timeout_ms: Some(table.start_timeout_ms),
+        call_timeout_ms: Some(table.call_timeout_ms),
+        read_routes: table.read_routes.clone(),
+        // The chain supplies the rules.
+        ..ProgramSpec::default()
+    };
+    // A member that has joined without the version takes what it needs from the backup.
+    let Some(run) = table.run.clone() else { return Ok(Some(own)) };
     let rules = plan.rules();
     let root_option = if rules.image.is_some() { "--image" } else { "--root" };
     let parts =
@@ -62,17 +72,7 @@ pub(crate) fn first_version(
         scripts: read_scripts(plan)?,
         dump_entries: rules.dump.and_then(|dump| dump.entries),
         copies_files: true,
-        readiness: table.readiness(),
-        start_timeout_ms: Some(table.start_timeout_ms),
-        call_timeout_ms: Some(table.call_timeout_ms),
-        read_routes: table.read_routes.clone(),
-        // The chain supplies these.
-        checkpoint_entries: None,
-        mechanisms: None,
-        has_outbox: false,
-        edition: None,
-        own_ports: Default::default(),
-        replace: Vec::new(),
+        ..own
     }))
 }
 

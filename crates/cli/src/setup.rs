@@ -250,7 +250,8 @@ impl ProgramArguments {
         &self,
         in_place: Option<&Path>,
     ) -> Result<Option<ProgramSpec>, Failure> {
-        let spec = self.member_spec(in_place)?;
+        self.check_timeouts()?;
+        let spec = self.spec(in_place)?;
         spec.iter().try_for_each(check_root)?;
         if self.dumps.entries().is_some() && self.checkpoint_entries.unwrap_or(0) == 0 {
             return Err(Failure::usage(
@@ -261,8 +262,7 @@ impl ProgramArguments {
         self.image.check_has_volume().and(Ok(spec))
     }
 
-    /// Like [`Self::spec`], for any member. Its timeouts need a program.
-    fn member_spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
+    fn check_timeouts(&self) -> Result<(), Failure> {
         if !self.is_given() && self.start_time.or(self.call_timeout).is_some() {
             return Err(Failure::usage(
                 "program-options",
@@ -270,7 +270,7 @@ impl ProgramArguments {
             )
             .hint("for other services, set `call_timeout_ms` in each quorate.toml"));
         }
-        self.spec(in_place)
+        Ok(())
     }
 
     /// Returns the program. With `in_place`, replicas use the files where they are, by default in

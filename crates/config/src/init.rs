@@ -172,6 +172,13 @@ impl ProgramSpec {
             .with_own_ports(self.own_ports.clone())
     }
 
+    /// Whether this is a version. Otherwise it has only the timeouts of a new member, which will
+    /// fetch what it needs.
+    #[must_use]
+    pub fn is_named(&self) -> bool {
+        !self.run.is_empty()
+    }
+
     /// Returns the scripts that are not built in, with the names of their copies.
     pub(crate) fn own_scripts(&self) -> impl Iterator<Item = (String, &DumpScript)> {
         let own = self.scripts.iter().filter(|(_name, script)| !script.is_built_in());
@@ -606,7 +613,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
     InstanceTable {
         with: program.further.iter().map(archive_of).collect(),
         with_run: program.further.iter().filter_map(run_of).collect(),
-        run: Some(program.run.clone()),
+        run: program.is_named().then(|| program.run.clone()),
         share_versions: Some(config::ShareVersions::Both),
         agree: program.rules().names(),
         replace: program.replace.clone(),

@@ -291,6 +291,9 @@ pub struct ProgramRules {
     /// Whether the running version has any files.
     #[serde(default)]
     pub has_files: bool,
+    /// At a replica: whether it sends decided versions to members that lack them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_versions: bool,
     /// What the operator should fix.
     pub warnings: Vec<ProgramWarning>,
 }

@@ -9,7 +9,8 @@ use crate::{
     trust::PolicyArgument,
 };
 use quorate_client::Endpoint;
-use quorate_config::{ConfigError, InitError, joint::late::LateMember};
+use quorate_config::{ConfigError, joint::late::LateMember};
+use quorate_gateway::Status;
 use quorate_host::program::Preamble;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
 use serde_json::json;
@@ -26,8 +27,8 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
     quorate start --config replica/quorate.toml\n\n\
     The policy may be that of any epoch. In a folder that has a quorate.toml, the command only\n\
     updates policy.txt and joining.txt.\n\n\
-    For a program, pass --files and --run of its first version. Its runtime profile comes from\n\
-    the cluster. Supply later versions with `quorate deploy` when `quorate status` asks.")]
+    A replica fetches the program from the members. A sequencer, or a replica whose peers lack\n\
+    `copy.share_versions`, needs the options of the program's first version instead.")]
 #[command(mut_arg("policy", |it| it.help("The policy to trust [default: $QUORATE_POLICY]")))]
 pub(crate) struct Join {
     /// The gateway of a member that stays, in the same group
@@ -42,6 +43,13 @@ pub(crate) struct Join {
     admission_time: u64,
     #[command(flatten)]
     own: LateMemberArguments,
+}
+
+/// What a member's gateway has said.
+struct Answers {
+    /// The proposal that a quorum of the newest members accepts.
+    accepted: Option<NextEpoch>,
+    status: Status,
 }
 
 impl Join {
@@ -80,9 +88,12 @@ impl Join {
 
     /// Returns whether the gateway is exposed.
     fn join_sequencer(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
+        self.own.check_timeouts()?;
         let check = |command: &str| self.check_first_version(member, command, console);
-        let config =
-            self.wait_until_listed(console, |chain, _, _| member.join_sequencer(chain, &check))?;
+        let join = |chain: &PolicyTree, _answers: &Answers| {
+            member.join_sequencer(chain, &check).map_err(|error| failure(&error))
+        };
+        let config = self.wait_until_listed(console, join)?;
         if config.is_removed() {
             return Err(Failure::failed("retired", "this sequencer was removed from the cluster"));
         }
@@ -99,8 +110,9 @@ impl Join {
     fn join_replica(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
         let path = member.config_path();
         let check = |command: &str| self.check_first_version(member, command, console);
-        let config = self.wait_until_listed(console, |chain, next, credentials| {
-            LateMember { credentials, ..member.clone() }.join(chain, next, &check)
+        let config = self.wait_until_listed(console, |chain, answers| {
+            let member = self.complete(member, &answers.status)?;
+            member.join(chain, answers.accepted.as_ref(), &check).map_err(|error| failure(&error))
         })?;
         if config.is_retired() {
             return Err(Failure::failed("retired", "this member was removed from the cluster"));
@@ -137,6 +149,21 @@ impl Join {
         Ok(exposed)
     }
 
+    /// Adds what a gateway's status suggests. None of that needs trust.
+    fn complete(&self, member: &LateMember, status: &Status) -> Result<LateMember, Failure> {
+        let mut member = member.clone();
+        let rules = status.instance.as_ref().and_then(|instance| instance.rules.as_ref());
+        match self.own.unnamed_program() {
+            Some(program) if rules.is_some_and(|rules| rules.shares_versions) => {
+                member.program = Some(program);
+            }
+            _ => self.own.check_timeouts()?,
+        }
+        let destinations = status.outbox.iter().flat_map(|outbox| &outbox.destinations);
+        let with_credentials = destinations.filter(|to| to.credentials).map(|to| to.name.clone());
+        Ok(LateMember { credentials: with_credentials.collect(), ..member })
+    }
+
     fn check_first_version(
         &self,
         member: &LateMember,
@@ -158,13 +185,8 @@ impl Join {
         })
     }
 
-    /// Extends the chain, and returns the proposal that a quorum of its newest members accepts.
-    /// It also returns the destinations for which the gateway has credentials.
-    async fn fetch(
-        &self,
-        chain: &mut PolicyTree,
-        endpoint: &Endpoint,
-    ) -> Result<(Option<NextEpoch>, Vec<String>), Failure> {
+    /// Extends the chain, and asks the gateway for the rest.
+    async fn fetch(&self, chain: &mut PolicyTree, endpoint: &Endpoint) -> Result<Answers, Failure> {
         let authorities = self.policy.authorities();
         policies::follow(chain, endpoint, &authorities).await?;
         let open = crate::members::fetch(&authorities, endpoint).await?.proposals;
@@ -175,19 +197,16 @@ impl Join {
                 .clone()
                 .any(|own| it.proves_acceptance(own, &Strict) && it.next.check(own).is_ok())
         });
-        let outbox = crate::status::fetch(&authorities, endpoint).await?.outbox.unwrap_or_default();
-        let with_credentials =
-            outbox.destinations.into_iter().filter(|to| to.credentials).map(|to| to.name);
-        Ok((
-            accepted.map(|approvals| NextEpoch::clone(&approvals.next)),
-            with_credentials.collect(),
-        ))
+        Ok(Answers {
+            accepted: accepted.map(|approvals| NextEpoch::clone(&approvals.next)),
+            status: crate::status::fetch(&authorities, endpoint).await?,
+        })
     }
 
     fn wait_until_listed<T>(
         &self,
         console: &Console,
-        join: impl Fn(&PolicyTree, Option<&NextEpoch>, Vec<String>) -> Result<Option<T>, InitError>,
+        join: impl Fn(&PolicyTree, &Answers) -> Result<Option<T>, Failure>,
     ) -> Result<T, Failure> {
         let given = self.policy.given().ok_or_else(|| {
             Failure::usage("policy-needed", "joining needs a trusted policy")
@@ -197,9 +216,7 @@ impl Join {
         let (started, mut reported) = (Instant::now(), None);
         loop {
             let obstacle = match block_on(self.fetch(&mut chain, &endpoint))? {
-                Ok((accepted, credentials)) => match join(&chain, accepted.as_ref(), credentials)
-                    .map_err(|error| failure(&error))?
-                {
+                Ok(answers) => match join(&chain, &answers)? {
                     Some(config) => return Ok(config),
                     None => Failure::failed(
                         "join-unlisted",

@@ -15,7 +15,11 @@ use quorate_config::{
         late::LateMember,
     },
 };
-use quorate_host::program::{Preamble, states::StateFile, versions::ProgramVersions};
+use quorate_host::program::{
+    Preamble,
+    states::StateFile,
+    versions::{ProgramVersions, UNKNOWN_FIRST},
+};
 use quorate_ledger::{FileDisk, Log, Owner};
 use quorate_node::{
     ReplaySettings,
@@ -144,6 +148,8 @@ impl Recover {
         old: &Config,
         console: &Console,
     ) -> Result<LateMember, Failure> {
+        self.own.check_timeouts()?;
+        member.share_versions = old.file().instance.share_versions;
         if !self.own.names_program() && !self.own.has_own_instance() {
             member.program = saved_member::first_version(old, console)?;
         }
@@ -225,6 +231,16 @@ impl Recover {
         if let Some(warning) = crate::backup::hold::hold_warning(&self.from) {
             console.warning(quorate_host::CHECKPOINT_HELD, warning);
         }
+        let needed = states.needed_versions(state.as_ref());
+        if !given.is_named() {
+            let store = states.store.versions();
+            let first = if state.is_none() { Some(first_of_backup(store, console)?) } else { None };
+            let needed = needed.into_iter().chain(first);
+            for warning in unhashed_warnings(store, UNKNOWN_FIRST, None, needed) {
+                console.warning("version-unhashed", &warning);
+            }
+            return Ok(());
+        }
         // A configuration that an earlier run has written stays as it is.
         let line = member.config_file().ok().and_then(|file| file.instance.run);
         let mut rules = plan.rules();
@@ -249,7 +265,6 @@ impl Recover {
             console.warning("version-unhashed", warning);
         }
         let saved = (!self.own.names_program()).then(|| old.folder());
-        let needed = states.needed_versions(state.as_ref());
         for warning in unhashed_warnings(states.store.versions(), own, saved, needed) {
             console.warning("version-unhashed", &warning);
         }
@@ -289,6 +304,14 @@ impl Recover {
             source.state.as_ref(),
         )
         .map_err(|it| backup_failure(&it))?;
+        if source.state.is_none()
+            && config.program().is_some_and(|plan| !plan.names_first_version())
+        {
+            // No other member may know the name any more.
+            let named =
+                source.states.store.versions().copy_first_to(&backup::versions_in(&config.data()));
+            named.map_err(|error| Failure::failed(error.code(), error))?;
+        }
         crate::files::give_to_owner(&config.data(), &config.keys(), console)?;
         Ok(config)
     }
@@ -323,6 +346,21 @@ fn report(
     Exit::Done
 }
 
+/// Returns the version with which a backup's log begins, for a member that has none of its own.
+fn first_of_backup(store: &ProgramVersions, console: &Console) -> Result<Digest, Failure> {
+    let Some(first) = store.stored_first().filter(|first| store.is_complete(first)) else {
+        let message = "the replay needs the program's first version, which neither the saved \
+                       folder nor the backup has";
+        return Err(Failure::usage(first_version::CODE, message)
+            .hint("use another member's backup, or pass the options of that version"));
+    };
+    let warning = format!(
+        "only the backup says that the first version is {first}; ask an operator who knows it"
+    );
+    console.warning(first_version::CODE, &warning);
+    Ok(first)
+}
+
 /// Names the parts of the `needed` versions that no hash covers. Those of the `first` version come
 /// from the `saved` folder, or else from the operator's own options, which need no warning.
 fn unhashed_warnings(
@@ -344,6 +382,17 @@ fn unhashed_warnings(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replay_without_a_saved_first_version_needs_the_backups() {
+        let home = tempfile::tempdir().unwrap();
+        let store = ProgramVersions::beside(&home.path().join("program"));
+        let console = Console::new(crate::console::OutputFormat::Text);
+        let (first, _is_new) = store.add("run", None).unwrap();
+        assert_eq!(first_of_backup(&store, &console).unwrap_err().code, first_version::CODE);
+        store.name_first(&first).unwrap();
+        assert_eq!(first_of_backup(&store, &console), Ok(first));
+    }
 
     #[test]
     fn unhashed_parts_are_named_unless_the_operator_supplied_them() {

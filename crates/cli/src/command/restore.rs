@@ -112,7 +112,7 @@ impl Restore {
         }
         crate::backup::warn_of_other_settings(&self.backup, &from, config, console);
         let states = BackupStates::new(&self.backup, contents, &config.file().service);
-        if let Some(plan) = config.program()
+        if let Some(plan) = config.program().filter(|plan| plan.names_first_version())
             && let Ok(own) = first_version::hash(&plan.command, plan.files.as_deref())
         {
             // Another member's backup may name another interpreter, so this only warns.

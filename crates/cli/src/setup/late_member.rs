@@ -2,7 +2,7 @@
 
 use super::{ProgramArguments, warn_of_ignored};
 use crate::{Console, Failure};
-use quorate_config::{ConfigFile, joint::late::LateMember};
+use quorate_config::{ConfigFile, ShareVersions, init::ProgramSpec, joint::late::LateMember};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
@@ -52,11 +52,29 @@ impl LateMemberArguments {
         self.program.warn_of_doubts(console);
         Ok(LateMember {
             dir: dir.to_owned(),
-            program: self.program.member_spec(None)?,
+            program: self.program.spec(None)?,
+            share_versions: Some(ShareVersions::Both),
             service: self.service.clone(),
             counter_identity: self.counter_identity.clone(),
             credentials: Vec::new(),
         })
+    }
+
+    /// Returns what a member has of its program if it fetches every version.
+    pub(crate) fn unnamed_program(&self) -> Option<ProgramSpec> {
+        if self.names_program() || self.has_own_instance() {
+            return None;
+        }
+        Some(ProgramSpec {
+            start_timeout_ms: self.program.start_time.map(|seconds| seconds * 1_000),
+            call_timeout_ms: self.program.call_timeout,
+            ..ProgramSpec::default()
+        })
+    }
+
+    /// Refuses timeouts that no program would get.
+    pub(crate) fn check_timeouts(&self) -> Result<(), Failure> {
+        self.program.check_timeouts()
     }
 
     /// Names the options that the member's configuration does not follow.

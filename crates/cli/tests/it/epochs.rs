@@ -364,7 +364,8 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
         members.agree("add --member cluster/r4/member.toml");
         let join = format!("join {url} --policy {POLICY} --dir cluster/r4");
         members.run_with(&join, &PROGRAM[2..]).fails(2, "first-version-differs");
-        members.join(4, &PROGRAM);
+        let can_fetch = machine::offers(quorate_host::program::Mechanism::Namespaces);
+        members.join(4, if can_fetch { &[] } else { &PROGRAM });
         members.wait_for_epoch(1);
         members.agree("remove r1");
         members.wait_until_retired(1);

@@ -41,7 +41,7 @@ pub const PROGRAM_SERVICE: &str = "program";
 pub struct InstanceTable {
     /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
     /// replica's id, and `{dir}` its working folder. Sequencers are numbered after the replicas.
-    /// For an image, it is a JSON list of words.
+    /// For an image, it is a JSON list of words. Without it, a replica fetches the first version.
     pub run: Option<String>,
     /// The runtime profile of the program's first version: `folder` lets [checkpoints change
     /// nothing](programs.md#what-a-checkpoint-keeps), and `contained` stores linked folders with
@@ -214,6 +214,13 @@ impl InstanceTable {
         Ok(Saving { timeout, keep_killed, ..Saving::default() })
     }
 
+    fn fetches_first_version(&self) -> bool {
+        self.share_versions == Some(ShareVersions::Both)
+            && self.run.is_none()
+            && [&self.files, &self.root, &self.env_file].iter().all(|path| path.is_none())
+            && self.with.is_empty()
+    }
+
     fn further_inputs(&self, folder: &Path) -> FurtherInputs {
         let images = self.with.iter().map(|(name, path)| (name.clone(), folder.join(path)));
         let scripts = self.dump_scripts.iter().map(|path| folder.join(path));
@@ -364,8 +371,10 @@ fn is_same_listener(one: &Endpoint, other: &Endpoint) -> bool {
 fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigError> {
     let table = &file.instance;
     let command = table.run.clone().unwrap_or_default();
-    if command.trim().is_empty() {
-        return Err(invalid("copy.run", command, "expected the program's command line"));
+    if command.trim().is_empty() && (!table.fetches_first_version() || file.sequencer.is_some()) {
+        let reason = "expected the program's command line. Only a replica with `share_versions = \
+                      \"both\"`, and without any file of the first version, may omit it";
+        return Err(invalid("copy.run", command, reason));
     }
     let rules = first_rules(table)?;
     check_routes(file)?;

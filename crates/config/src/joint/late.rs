@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     config::{
-        Config, ConfigError, ConfigFile, MembershipConfig, Participation, epochs::read_chain,
-        folder_of, is_external, participation::ProposalFile, read_text,
+        Config, ConfigError, ConfigFile, MembershipConfig, Participation, ShareVersions,
+        epochs::read_chain, folder_of, is_external, participation::ProposalFile, read_text,
     },
     init::{
         ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging, config_file,
@@ -31,6 +31,9 @@ use quorate_types::Digest;
 use std::{collections::BTreeMap, path::PathBuf};
 use toml::{Table, Value};
 
+const LACKS_PROGRAM: &str = "the cluster runs a program: pass its first version with --image, or \
+    with --files and --run. A replica can `join` without it at a member with `copy.share_versions`";
+
 /// Decides whether a member may begin with this command line and [`LateMember::first_files`].
 pub type ProgramCheck<'a> = &'a dyn Fn(&str) -> Result<(), ConfigError>;
 
@@ -41,6 +44,8 @@ pub struct LateMember {
     pub dir: PathBuf,
     /// The first version of the service's program.
     pub program: Option<ProgramSpec>,
+    /// What its replica does with decided versions.
+    pub share_versions: Option<ShareVersions>,
     /// The URL of an instance that the operator runs.
     pub service: Option<String>,
     /// The file with its counter's identity key, if the cluster has such identities.
@@ -200,6 +205,9 @@ impl LateMember {
             NewCluster { chain: origin.chain, genesis_ms: 0, aliases, members, bootstrap: false };
         let mut file = config_file(&plan, &cluster, number, own.port, &own.host());
         layer2.into_iter().for_each(|it| it.apply(&mut file));
+        if plan.program.is_some() {
+            file.instance.share_versions = self.share_versions;
+        }
         file.joined_group = group.map(|it| it.own);
         let mut file = with_settings(file, &settings)?;
         let agreed = outbox.or(file.outbox.destinations.clone()).unwrap_or_default().into_keys();
@@ -220,7 +228,7 @@ impl LateMember {
         text: &str,
         check: ProgramCheck<'_>,
     ) -> Result<(), InitError> {
-        if let Some(program) = config.program() {
+        if let Some(program) = config.program().filter(|plan| plan.names_first_version()) {
             check(&program.command)?;
         }
         let staging = begin_staging(&self.dir)?;
@@ -326,19 +334,21 @@ impl LateMember {
         if has_instance != (published == "http") {
             return Err(mismatch(match has_instance {
                 true => format!("the cluster runs {published:?}, so omit --run and --service"),
-                false => {
-                    "the cluster runs a program: pass its first version with --image, or with --files and --run"
-                        .to_owned()
-                }
+                false => LACKS_PROGRAM.to_owned(),
             }));
         }
         let call_timeout_ms =
             settings.get("copy.call_timeout_ms").and_then(|it| it.clone().try_into().ok());
+        // The gateway's timeout depends on these.
+        let names = settings.get("copy.agree").and_then(|names| names.clone().try_into().ok());
+        let rules = names.and_then(|names: Vec<String>| Preamble::of_names(&names).ok());
+        let mechanisms = rules.and_then(|rules| rules.mechanisms);
+        let complete = |spec| ProgramSpec { call_timeout_ms, mechanisms, ..spec };
         Ok(ClusterPlan {
             dir: self.dir.clone(),
             name: name.to_owned(),
             service: self.service.clone().unwrap_or(published.to_owned()),
-            program: self.program.clone().map(|it| ProgramSpec { call_timeout_ms, ..it }),
+            program: self.program.clone().map(complete),
             ..ClusterPlan::example(&self.dir)
         })
     }

@@ -93,6 +93,13 @@ impl ProgramPlan {
         Preamble::split(&self.command).map_or(&self.command, |it| it.1)
     }
 
+    /// Whether the configuration names the first version. A member that has joined without it has
+    /// only its rules, and gets the rest from its peers.
+    #[must_use]
+    pub fn names_first_version(&self) -> bool {
+        !self.line().trim().is_empty()
+    }
+
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
         let Behaviour { dates_python, dates_touched_files, dates_all_files, .. } =
             Behaviour::of(&self.rules());

@@ -93,6 +93,7 @@ pub fn status(
         agree: rules.names(),
         checkpoint_entries: None,
         has_files: version.is_some_and(|version| has_files(versions, &version)),
+        shares_versions: false,
         edition_max: Preamble::NEWEST.edition,
         replace,
         warnings,

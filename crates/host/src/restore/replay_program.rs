@@ -114,7 +114,15 @@ impl ReplayProgram {
         replica: &ProgramPlan,
         audited: Option<ProgramVersions>,
     ) -> Result<(), InstanceProblem> {
-        self.sources = [Some(ProgramVersions::beside(&replica.home)), audited];
+        let own = ProgramVersions::beside(&replica.home);
+        if let Some(first) = own.stored_first()
+            && !self.plan.names_first_version()
+        {
+            // The replica knows only the name, but the audited store may have the version.
+            self.states.versions().name_first(&first).map_err(problem)?;
+            self.move_to_newest_state()?;
+        }
+        self.sources = [Some(own), audited];
         self.plan.readiness = replica.readiness.clone();
         self.deploy(self.start.version)?;
         self.checkpoints = CheckpointRule::at(&self.start, &self.plan);

@@ -31,7 +31,10 @@ use quorate_gateway::{
 };
 use quorate_host::{
     InstanceState, READ_ROUTE_WRITES,
-    program::{ProgramPlan, SystemChanges, report, versions::ProgramVersions},
+    program::{
+        ProgramPlan, SystemChanges, report,
+        versions::{ProgramVersions, UNKNOWN_FIRST},
+    },
     rehearsal::Rehearser,
     route,
 };
@@ -406,7 +409,8 @@ impl Node {
         let (code, mut reason) =
             instance.problem().map(|it| (it.code.to_owned(), it.reason)).unzip();
         reason = instance.fetch_report().or(reason);
-        let version = instance.version().map(|version| version.to_string());
+        let known = instance.version().filter(|version| *version != UNKNOWN_FIRST);
+        let version = known.map(|version| version.to_string());
         let (state, difference) = (state.name().to_owned(), instance.difference());
         let sandbox = self.config.sandbox().ok().flatten();
         let changes = self.system_changes().and_then(|changes| changes.warning(names_paths));
@@ -418,6 +422,7 @@ impl Node {
             let mut rules = report::status(&store, version, audience);
             rules.checkpoint_entries =
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
+            rules.shares_versions = self.config.file().instance.share_versions.is_some();
             rules.warnings.extend(instance.replay_warning());
             rules.warnings.extend(changes);
             rules.warnings.extend(instance.stranded_warning(audience));

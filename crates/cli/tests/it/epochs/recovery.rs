@@ -9,12 +9,20 @@ const AUDIT: &str = "audit --output json --policy";
 const SECRET: &str = "--secret cluster/r0/keys/common.key";
 
 fn recover(members: &Consortium<'_>, folder: u16, options: &str) -> Run {
-    let sources = format!("--from backup --config {} {SECRET}", config(0));
+    // r6 replaces a member that has joined without the program.
+    let (old, program) = if folder == 6 { (2, &[][..]) } else { (0, &PROGRAM[..]) };
+    let sources = format!("--from backup --config {} {SECRET}", config(old));
     let all = new_files("member.toml");
     members.run_with(
         &format!("recover {sources} --member {all} --dir cluster/r{folder}{options}"),
-        &PROGRAM,
+        program,
     )
+}
+
+fn remove_keys(user: &User, folder: u16, keys: &[&str]) {
+    let text = fs::read_to_string(user.path(&config(folder))).unwrap();
+    let stays = |line: &&str| line.split_once(" = ").is_none_or(|(key, _)| !keys.contains(&key));
+    user.write(&config(folder), Vec::from_iter(text.lines().filter(stays)).join("\n"));
 }
 
 fn new_files(name: &str) -> String {
@@ -82,6 +90,7 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
         members.new_member(folder + 4);
     }
 
+    remove_keys(&user, 2, &["run", "files"]);
     recover(&members, 4, " --replay").fails(1, "backup-lacks-state");
     user.write("app/price", "120");
     recover(&members, 4, "").fails(2, "first-version-differs");
@@ -110,8 +119,7 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     set_interval(&members, 0);
     members.kill(7);
     fs::rename(user.path("cluster/r7/data"), user.path("lost-7")).unwrap();
-    let text = fs::read_to_string(user.path(&config(7))).unwrap();
-    user.write(&config(7), text.replace("share_versions = \"both\"", ""));
+    remove_keys(&user, 7, &["share_versions"]);
     members.launch(7);
     wait_for("a fetched state", || members.status(7)["copy"]["code"] == "deploy-missing");
     wait_for("the version", || {

@@ -49,6 +49,10 @@ impl ProgramVersions {
         plan: &ProgramPlan,
         has_state: impl FnOnce() -> bool,
     ) -> Result<Digest, FilesError> {
+        if !plan.names_first_version() {
+            make_folder(self.path()).map_err(FilesError::at(self.path()))?;
+            return Ok(self.stored_first().unwrap_or(UNKNOWN_FIRST));
+        }
         match self.add_configured_inputs(plan) {
             // A backup, another store or a deployment may still supply the right file.
             Err(
@@ -88,7 +92,8 @@ impl ProgramVersions {
     /// Returns the plan of the version that executed the start of the log, as far as this replica
     /// knows it. Writes nothing, because the replica may be running.
     pub fn first_plan(&self, plan: &ProgramPlan) -> ProgramPlan {
-        let first = self.stored_first().filter(|first| self.has_others(first));
+        let is_fixed = |first: &Digest| !plan.names_first_version() || self.has_others(first);
+        let first = self.stored_first().filter(is_fixed);
         let first = first.and_then(|version| self.plan_of(&version, FIRST_INDEX, plan));
         first.unwrap_or_else(|| plan.clone())
     }
@@ -121,5 +126,27 @@ impl ProgramVersions {
             &folder.join(FILES_HASH_FILE),
             VersionHashes::of_copy(&command, &files, &files)?.files.to_wire(),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::states::tests::Fixture;
+
+    #[test]
+    fn a_member_without_a_first_version_stores_none_and_takes_the_name_that_it_gets() {
+        let fixture = Fixture::new(&[]);
+        let versions = fixture.states.versions();
+        let command = Preamble::NEWEST.join("");
+        let plan = ProgramPlan { command, files: None, ..fixture.plan.clone() };
+        assert_eq!(fixture.states.first_version(&plan), Ok(UNKNOWN_FIRST));
+        assert!(versions.all().is_empty());
+        let first = fixture.add("run");
+        for named in [first, Digest([1; 32])] {
+            versions.name_first(&named).unwrap();
+            assert_eq!(fixture.states.first_version(&plan), Ok(first));
+        }
+        assert_eq!(versions.first_plan(&plan).command, "run");
     }
 }

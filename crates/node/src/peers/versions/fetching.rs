@@ -45,6 +45,8 @@ pub(super) struct FetchDriver {
     links: Links,
     fetch: VersionFetch,
     incoming: Option<IncomingPiece>,
+    /// Backups name the first version, so a member asks for that even if it never runs it.
+    lacks_first_name: bool,
     /// What keeps this machine from fetching, and until when.
     failure: Option<(String, Instant)>,
     started_at: Instant,
@@ -52,9 +54,11 @@ pub(super) struct FetchDriver {
 
 impl FetchDriver {
     pub(super) fn new(plan: &ProgramPlan, committee: Committee, links: Links) -> Self {
+        let versions = ProgramVersions::beside(&plan.home);
         Self {
             plan: Arc::new(plan.clone()),
-            versions: ProgramVersions::beside(&plan.home),
+            lacks_first_name: !plan.names_first_version() && versions.stored_first().is_none(),
+            versions,
             links,
             fetch: VersionFetch::new(committee),
             incoming: None,
@@ -90,13 +94,15 @@ impl FetchDriver {
         let compared = instance.checkpoints.compared();
         let may_be_needless = compared.pauses_replay
             || !compared.vouched.has_compared() && self.started_at.elapsed() < COMPARISON_TIMEOUT;
-        let mut wanted = None;
-        if let Some(version) = missing
+        let mut piece = None;
+        if let Some(version) = missing.filter(|version| *version != UNKNOWN_FIRST)
             && !may_be_needless
             && self.failure.is_none()
         {
-            wanted = self.next_wanted(version).await;
+            piece = self.next_piece(version).await;
         }
+        let wants_name = self.lacks_first_name && self.failure.is_none();
+        let wanted = piece.map(Wanted::Piece).or(wants_name.then_some(Wanted::FirstName));
         let linked = self.links.states().filter(|link| link.up && link.takes_versions);
         let up = linked.map(|link| link.peer).collect();
         let room = if wanted.is_some() { instance.disk.spare_bytes() } else { 0 };
@@ -105,23 +111,20 @@ impl FetchDriver {
         if !matches!(progress, Some(FetchProgress::Receiving { .. })) {
             self.discard().await;
         }
+        let is_of_missing = piece.is_some() || missing == Some(UNKNOWN_FIRST);
         let stage = match (&self.failure, progress) {
             (Some((reason, _until)), _) => Stage::Failed(reason),
-            (None, Some(progress)) => Stage::Fetching(progress),
-            (None, None) if may_be_needless => Stage::Waiting,
-            (None, None) => Stage::Complete,
+            (None, Some(progress)) if is_of_missing => Stage::Fetching(progress),
+            _ if may_be_needless => Stage::Waiting,
+            _ => Stage::Complete,
         };
         instance.publish_fetch(missing.map(|version| (version, describe(version, stage))));
     }
 
-    async fn next_wanted(&mut self, version: Digest) -> Option<Wanted> {
+    async fn next_piece(&mut self, version: Digest) -> Option<PieceName> {
         let plan = Arc::clone(&self.plan);
         let find = move |versions: &ProgramVersions| {
-            let wanted = if version == UNKNOWN_FIRST {
-                versions.stored_first().is_none().then_some(Wanted::FirstName)
-            } else {
-                versions.missing_piece(&version).map(Wanted::Piece)
-            };
+            let wanted = versions.missing_piece(&version);
             // Code that nobody here has reviewed must not reach this member's keys.
             if wanted.is_some() {
                 let check = |kernel: &KernelFeatures| {
@@ -159,7 +162,8 @@ impl FetchDriver {
             }
             VersionEffect::NameFirst(version) => {
                 let named = self.in_background(move |versions| versions.name_first(&version));
-                Some(named.await.is_some())
+                self.lacks_first_name = named.await.is_none();
+                Some(!self.lacks_first_name)
             }
             VersionEffect::Write { from, bytes } => {
                 let begun = self.incoming.take();

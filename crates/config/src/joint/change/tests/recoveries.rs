@@ -48,6 +48,7 @@ fn a_new_member_holds_calls_back_until_it_has_their_credentials() {
     let member = crate::joint::late::LateMember {
         dir: cluster.folders.dir("n0"),
         program: Some(program("shop {port}")),
+        share_versions: None,
         service: None,
         counter_identity: None,
         credentials: vec!["bank".into(), "../keys/vote".into()],
@@ -56,6 +57,33 @@ fn a_new_member_holds_calls_back_until_it_has_their_credentials() {
     let config = Config::load(&member.config_path()).unwrap();
     assert_eq!(config.file().outbox.headers, [("bank".into(), "bank.headers".into())].into());
     assert!(config.call_credentials("bank").is_err());
+}
+
+#[test]
+fn only_a_member_that_fetches_versions_may_lack_the_first_one() {
+    use crate::ShareVersions::{Both, Send};
+    let cluster = Cluster::with_program(4, None);
+    let recovery =
+        cluster.recover(&cluster.backup(), &[cluster.proposer.keys().join("common.key")]);
+    let mut member = crate::joint::late::LateMember {
+        dir: cluster.folders.dir("n0"),
+        program: Some(Default::default()),
+        share_versions: None,
+        service: None,
+        counter_identity: None,
+        credentials: Vec::new(),
+    };
+    for sharing in [None, Some(Send), Some(Both)] {
+        member.share_versions = sharing;
+        let joined = member.join(&cluster.complete(&recovery), None, &|_| panic!("no version"));
+        assert_eq!(joined.is_ok(), sharing == Some(Both), "{joined:?}");
+    }
+    let config = Config::load(&member.config_path()).unwrap();
+    assert!(!config.program().unwrap().names_first_version());
+    assert_eq!(config.program().unwrap().rules(), cluster.proposer.program().unwrap().rules());
+    let text = std::fs::read_to_string(member.config_path()).unwrap();
+    std::fs::write(member.config_path(), text.replace("[copy]", "[copy]\nfiles = \"a\"")).unwrap();
+    assert!(Config::load(&member.config_path()).unwrap_err().to_string().contains("copy.run"));
 }
 
 #[test]

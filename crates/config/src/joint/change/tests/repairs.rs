@@ -10,6 +10,7 @@ impl Cluster {
         let member = LateMember {
             dir: self.folders.dir(name),
             program,
+            share_versions: None,
             service,
             counter_identity,
             credentials,
