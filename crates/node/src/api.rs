@@ -9,6 +9,7 @@
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
 //! | `deploy` | stores a new version of the service's program, and submits its acceptance |
 //! | `checkpoints` | rehearses checkpoints of that program, and votes for them |
+//! | `unused_versions` | has the versions deleted that nothing needs |
 //! | `acceptance` | submits an operator's acceptance of a replay difference |
 //! | `base_server` | serves the sequencers of layer 2 over their links |
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
@@ -35,3 +36,4 @@ pub(crate) mod router;
 pub(crate) mod sequencers;
 mod sites;
 pub(crate) mod ticks;
+pub(crate) mod unused_versions;

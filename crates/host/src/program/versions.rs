@@ -10,10 +10,11 @@
 //! DATA/versions/VERSION/system, system-changed   the machine's files that it uses
 //! DATA/versions/VERSION/files-hash   of the first version: the hash without the command line
 //! DATA/versions/first            the version that `quorate.toml` names
+//! DATA/versions/first-fixed      there has been another version, which is deleted now
 //! ```
 //!
-//! Every version is kept forever, so that each request can be replayed by its original version.
-//! Only the first one is replaced, while there is no other version and no kept state.
+//! A version stays while a request may have to be replayed by it (`unused`). Only the first one is
+//! replaced, while there has been no other version and there is no kept state.
 
 mod again;
 mod backup;
@@ -31,12 +32,14 @@ mod rules;
 pub(super) mod scripts;
 pub(super) mod system_record;
 mod untrusted;
+mod unused;
 
 pub use first::{UNKNOWN_FIRST, VersionHashes};
 pub(super) use inputs::PreparedInputs;
 pub use pieces::{IncomingPiece, OpenPiece};
 pub use root::stored::StoredRoots;
 pub use rules::Hints;
+pub use unused::StoreLock;
 
 use super::{
     FilesError, Preamble, ProgramPlan, Readiness, Saving,
@@ -138,6 +141,7 @@ impl ProgramVersions {
             let stored = to.join("files");
             linked::relink(&stored)
                 .and_then(|()| linked::repair(&stored, &copy))
+                .and_then(|()| self.unmark_unused(&version))
                 .map_err(&to_error)?;
             return Ok((version, false));
         }

@@ -113,6 +113,7 @@ pub(crate) async fn store(
     }
     let refusal = |error: ProgramError| Refusal::new(400, error.code(), error.to_string());
     let added = blocking(move || {
+        let _lock = versions.lock()?;
         let asked = Preamble::of(&new.run);
         if let Some((root, archive)) = asked.root_id().zip(new.root) {
             versions.roots().add(root, &archive)?;

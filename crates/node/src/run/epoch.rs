@@ -16,6 +16,7 @@ use crate::{
         router::Router,
         sequencers::SequencerPoller,
         ticks::order_ticks,
+        unused_versions::delete_unused_versions,
     },
     cometbft::{CometBft, CometBftStatus},
     counter::CounterProcess,
@@ -80,6 +81,7 @@ impl RunningEpoch {
             tasks::spawn(order_ticks(epoch.node.clone()));
             tasks::spawn(order_probes(epoch.node.clone()));
             tasks::spawn(vote_for_checkpoints(epoch.node.clone()));
+            tasks::spawn(delete_unused_versions(epoch.node.clone(), lasting.reader.clone()));
             let Node(parts) = &epoch.node;
             if let Some(deliveries) = parts.deliveries.clone() {
                 tasks::spawn(deliveries.run(epoch.node.clone()));

@@ -7,7 +7,7 @@ use std::fs;
 impl Fixture {
     fn stored_variables(&self, i: usize) -> String {
         let entries = fs::read_dir(self.data(i).join("versions/roots")).into_iter().flatten();
-        entries.map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap()).collect()
+        entries.flatten().filter_map(|entry| fs::read_to_string(entry.path()).ok()).collect()
     }
 
     fn reason(&self, i: usize) -> String {
@@ -36,6 +36,14 @@ fn the_fourth_member_gets_the_decided_version_and_no_proposed_one() {
     let folder = fixture.data(0).join("versions").join(version.as_str().unwrap());
     assert_eq!(fs::read_to_string(folder.join("ready")).unwrap(), "[null,7]");
     assert!(fixture.deploy_as(0, "").exits(0).stderr.contains("already deployed"));
+
+    // The proposed version goes with its variables, once its mark is a week old.
+    let versions = fs::read_dir(fixture.data(1).join("versions")).unwrap().flatten();
+    let marks = Vec::from_iter(versions.map(|entry| entry.path().join("unused")));
+    wait_for("the mark", || marks.iter().any(|mark| mark.exists()));
+    assert!(fixture.stored_variables(1).contains("mistaken"));
+    fs::write(marks.iter().find(|mark| mark.exists()).unwrap(), "0").unwrap();
+    wait_for("the deletion", || fixture.stored_variables(1) == "KEY=\"decided\"\n");
 
     // Without the setting, a member sends nothing, and one supplier is not enough.
     for member in [1, 2] {

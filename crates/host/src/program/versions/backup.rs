@@ -62,6 +62,8 @@ impl ProgramVersions {
 
     /// Copies only the versions, which their hashes identify. Returns their number.
     pub fn copy_versions_to(&self, to: &Self) -> Result<usize, FilesError> {
+        // A store that cannot be locked does not exist, or has no replica that would delete.
+        let _lock = self.lock_existing();
         let versions = self.all();
         for version in versions.iter().filter(|version| !to.contains(version)) {
             let from = self.folder(version);

@@ -11,6 +11,7 @@ use quorate_types::{Digest, Wire as _};
 use std::{fs, io, path::Path};
 
 const FILES_HASH_FILE: &str = "files-hash";
+const FIXED_FILE: &str = "first-fixed";
 
 /// Stands for the first version at a member that has joined without it, until its peers name it.
 pub const UNKNOWN_FIRST: Digest = Digest::ZERO;
@@ -105,7 +106,13 @@ impl ProgramVersions {
 
     fn has_others(&self, version: &Digest) -> bool {
         let version = version.to_string();
-        self.store.names().any(|name| name.len() == version.len() && name != version)
+        let is_other = |name: &String| name.len() == version.len() && *name != version;
+        self.store.names().any(|name| is_other(&name) || name == FIXED_FILE)
+    }
+
+    /// Keeps the first version fixed, although another one is about to be deleted.
+    pub(super) fn fix_first(&self) -> io::Result<()> {
+        write(&self.path().join(FIXED_FILE), "")
     }
 
     /// Returns the hashes of the first version, once they are noted.

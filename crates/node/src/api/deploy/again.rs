@@ -17,6 +17,7 @@ pub(super) fn store(
     let Some(running) = running else {
         return Err(Refusal::new(503, "not-ready", "the program has not been started yet"));
     };
+    let _lock = versions.lock().map_err(refusal)?;
     if !versions.derive(&running).map_err(refusal)? {
         let detail =
             format!("first deploy the running version {running} here, by its original command");

@@ -29,7 +29,7 @@ struct Decisions {
 }
 
 impl VersionsInUse {
-    pub(super) fn new(
+    pub(crate) fn new(
         plan: &ProgramPlan,
         chain: ChainRules,
         log: &LogReader<FileDisk>,

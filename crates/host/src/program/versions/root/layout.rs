@@ -39,6 +39,13 @@ impl UnpackedRoot {
     }
 }
 
+impl RootId {
+    /// Returns the hashes in the names of its archive, and of its folders in all layouts.
+    pub(in crate::program::versions) fn stored_names(self) -> [Digest; 3] {
+        Layout::ALL.map(|layout| UnpackedRoot { id: self, layout }.name())
+    }
+}
+
 impl Preamble {
     /// Returns all of the version's roots, in their layouts.
     pub(super) fn unpacked_roots(&self) -> impl Iterator<Item = UnpackedRoot> {
