@@ -196,6 +196,9 @@ pub struct DestinationStatus {
 pub struct LogStatus {
     /// The first entry whose request and response are retained.
     pub kept_from: u64,
+    /// The days after which the replica erases a request, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub erase_after_days: Option<u64>,
     /// The reason why the log retains more than is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

@@ -648,6 +648,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          the replica erase it. From edition 4 on, replicas then vote for one, which needs more \
          than f members with that setting, and a quorum without a hold. Before edition 4, a quorum \
          of operators runs `quorate deploy --again`.";
+    "erase-deadline-differs":
+        "More than f other members have a shorter `log.erase_after_days` than this one, or this \
+         one has none. Its log then keeps personal data that they have erased. That happens to a \
+         new member, and after an old saved folder was restored. If you have agreed on a deadline, \
+         add it to quorate.toml, restart the replica, and save your folder again.";
     "checkpoint-slow":
         "Requests waited more than 10 s while the program saved, its files were kept, and it \
          started again. Unless the file system clones files, each changed file is read in that \

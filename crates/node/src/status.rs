@@ -6,9 +6,11 @@
 //! | `readiness` | decides whether the replica is ready, without flapping |
 //! | `epoch` | tells when the epoch has begun, and when it has ended |
 //! | `evidence` | stores evidence against other replicas |
+//! | `deadlines` | warns if the peers erase requests sooner |
 //! | `disk_use` | measures the data folder and the free space |
 //! | `disk_watch` | notices a disk that is full, or does not answer |
 
+pub(crate) mod deadlines;
 pub(crate) mod disk_use;
 pub(crate) mod disk_watch;
 mod epoch;
@@ -49,6 +51,7 @@ pub(crate) struct NodeStatus {
     pub(crate) epoch: epoch::EpochProgress,
     pub(crate) metrics: NodeMetrics,
     pub(crate) reachability: Reachability,
+    pub(crate) deadlines: deadlines::PeerDeadlines,
     pub(crate) barrier: Arc<BarrierMetrics>,
     /// The size of the newest head whose certificate is in the log.
     pub(crate) stored_size: watch::Sender<u64>,
@@ -134,6 +137,7 @@ impl NodeStatus {
             evidence,
             metrics: NodeMetrics::default(),
             reachability,
+            deadlines: Default::default(),
             barrier,
             stored_size: watch::Sender::new(0),
             executed: Mutex::default(),

@@ -204,6 +204,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the gateway's certificate has less than 14 days left"
 
+      - alert: QuorateErasesLater
+        expr: quorate_problem{code="erase-deadline-differs"} == 1
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: other members erase requests sooner"
+
       - alert: QuorateCertificateExpired
         expr: quorate_problem{code="tls-expired"} == 1
         labels: {severity: page}

@@ -93,7 +93,7 @@ impl Join {
         let join = |chain: &PolicyTree, _answers: &Answers| {
             member.join_sequencer(chain, &check).map_err(|error| failure(&error))
         };
-        let config = self.wait_until_listed(console, join)?;
+        let (config, _status) = self.wait_until_listed(console, join)?;
         if config.is_removed() {
             return Err(Failure::failed("retired", "this sequencer was removed from the cluster"));
         }
@@ -110,7 +110,7 @@ impl Join {
     fn join_replica(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
         let path = member.config_path();
         let check = |command: &str| self.check_first_version(member, command, console);
-        let config = self.wait_until_listed(console, |chain, answers| {
+        let (config, status) = self.wait_until_listed(console, |chain, answers| {
             let member = self.complete(member, &answers.status)?;
             member.join(chain, answers.accepted.as_ref(), &check).map_err(|error| failure(&error))
         })?;
@@ -121,6 +121,10 @@ impl Join {
             let advice = "a new member's instance must replay the log: before you start, set \
              `restore = \"replay\"` and `reset_url` or `reset_command` under [copy]";
             console.warning("copy-fenced", advice);
+        }
+        let theirs = status.log.and_then(|log| log.erase_after_days);
+        if let Some(warning) = deadline_warning(config.file().log.erase_after_days, theirs) {
+            console.warning("erase-deadline-differs", &warning);
         }
         let rules = Preamble::of_names(&config.file().instance.agree).unwrap_or_default();
         for error in rules
@@ -207,7 +211,7 @@ impl Join {
         &self,
         console: &Console,
         join: impl Fn(&PolicyTree, &Answers) -> Result<Option<T>, Failure>,
-    ) -> Result<T, Failure> {
+    ) -> Result<(T, Status), Failure> {
         let given = self.policy.given().ok_or_else(|| {
             Failure::usage("policy-needed", "joining needs a trusted policy")
                 .hint("get it from a member, and pass it with --policy")
@@ -217,7 +221,7 @@ impl Join {
         loop {
             let obstacle = match block_on(self.fetch(&mut chain, &endpoint))? {
                 Ok(answers) => match join(&chain, &answers)? {
-                    Some(config) => return Ok(config),
+                    Some(config) => return Ok((config, answers.status)),
                     None => Failure::failed(
                         "join-unlisted",
                         "neither the newest epoch nor an accepted proposal admits this member's \
@@ -238,5 +242,29 @@ impl Join {
             }
             std::thread::sleep(POLL_PERIOD);
         }
+    }
+}
+
+/// The gateway's value is unproven and would delete data, so only the operator may set it.
+fn deadline_warning(own: Option<u64>, theirs: Option<u64>) -> Option<String> {
+    let days = theirs?;
+    if own.is_some_and(|own| own <= days) {
+        return None;
+    }
+    Some(format!(
+        "that member erases requests after {days} days. If you have agreed on that, set \
+         `erase_after_days = {days}` under [log] in quorate.toml before you start"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::deadline_warning;
+
+    #[test]
+    fn a_new_member_is_told_of_a_deadline_that_it_lacks() {
+        assert!(deadline_warning(None, Some(30)).unwrap().contains("`erase_after_days = 30`"));
+        assert!(deadline_warning(Some(31), Some(30)).is_some());
+        assert_eq!(deadline_warning(Some(30), Some(30)).or(deadline_warning(None, None)), None);
     }
 }

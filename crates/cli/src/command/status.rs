@@ -184,8 +184,11 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     if let Some(answers) = &status.answers {
         line("answers", AnswerRules::from(answers).to_string());
     }
-    if let Some(LogStatus { kept_from, reason, .. }) = &status.log {
+    if let Some(LogStatus { kept_from, erase_after_days, reason, .. }) = &status.log {
         line("log", format!("requests and answers from entry {kept_from} on"));
+        if let Some(days) = erase_after_days {
+            line("", format!("erased after {days} days"));
+        }
         reason.iter().for_each(|it| line("", format!("not pruned: {it}")));
     }
     status.outbox.iter().flat_map(outbox::lines).for_each(|it| line("outbox", it));

@@ -457,7 +457,8 @@ impl Node {
             return None;
         }
         let (code, reason) = obstacle.map(|it| (it.code.to_owned(), it.reason)).unzip();
-        Some(LogStatus { kept_from, reason, code })
+        let erase_after_days = self.config.file().log.erase_after_days;
+        Some(LogStatus { kept_from, erase_after_days, reason, code })
     }
 
     fn answers(&self) -> Option<AnswerStatus> {

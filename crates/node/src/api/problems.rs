@@ -3,7 +3,7 @@
 use super::backend::Node;
 use quorate_gateway::{Audience, InstanceStatus, Problem, Tls};
 use quorate_system::metrics::Exposition;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -23,7 +23,9 @@ impl Node {
             let fails_check = ahead_ms < 0 || self.cometbft.is_none();
             Problem { fails_check, ..Problem::of_clock(ahead_ms) }
         });
-        self.status.disk_problem().into_iter().chain(clock)
+        let own = self.config.file().log.erase_after_days;
+        let erasure = self.status.deadlines.problem(own, self.config.committee(), Instant::now());
+        self.status.disk_problem().into_iter().chain(clock).chain(erasure)
     }
 
     /// Logs when a problem of the machine begins and ends. The instance and the certificate have

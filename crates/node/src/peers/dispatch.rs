@@ -53,6 +53,7 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
                 && self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes))
             || self.checkpoints.as_ref().is_some_and(|it| it.receive(from, &bytes))
             || self.versions.as_ref().is_some_and(|versions| versions.receive(from, &bytes))
+            || self.status.deadlines.receive(from, &bytes)
         {
             return Ok(());
         }

@@ -15,7 +15,7 @@ use crate::{
         sequencers::{ServerEvent, ServerFeed},
         versions::VersionExchange,
     },
-    status::NodeStatus,
+    status::{NodeStatus, deadlines},
     tasks,
 };
 use quorate_config::{Config, joint::change::rotation::former_tls_key, settings::SharedSettings};
@@ -90,12 +90,25 @@ pub(super) fn start_links(
     if let Some(versions) = versions {
         versions.start(config, links.clone(), status);
     }
+    if let Some(days) = config.file().log.erase_after_days {
+        tasks::spawn(state_deadline(days, links.clone()));
+    }
     let faults = Arc::new(Faults::new(links.clone(), config));
     let sender = Arc::clone(&faults);
     carrier.start(Box::new(move |to, frame| sender.send(to, frame)));
     let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
     let pages = pages.map_err(RunError::no_thread)?;
     Ok(PeerServices { links, faults, carrier, pages, secret, server })
+}
+
+/// Tells the other members after how many days this one erases requests. Never returns.
+async fn state_deadline(days: u64, links: Links) {
+    loop {
+        for link in links.states().filter(|link| link.up && link.takes_versions) {
+            links.send(link.peer, deadlines::frame(days).into());
+        }
+        tokio::time::sleep(deadlines::PERIOD).await;
+    }
 }
 
 fn carrier_of(config: &Config, inbox: &Arc<Inbox>, status: &NodeStatus) -> Arc<BodyCarrier> {
