@@ -257,7 +257,7 @@ impl AgreedValues {
     /// # Errors
     /// [`AgreedError`]. The program must not start then, because it would disagree with the others.
     pub fn prepare(&self, folder: &Path, command: &str) -> Result<PreparedCommand, AgreedError> {
-        self.prepare_seen_at(folder, folder, command)
+        self.prepare_seen_at(folder, folder, command, NodeQuotes::Always)
     }
 
     /// Like [`Self::prepare`], for a program that sees the folder at another path.
@@ -266,6 +266,7 @@ impl AgreedValues {
         folder: &Path,
         seen: &Path,
         command: &str,
+        quotes: NodeQuotes,
     ) -> Result<PreparedCommand, AgreedError> {
         let secret = self.secret()?;
         write_modules(folder, &secret).map_err(|error| AgreedError::Files {
@@ -273,7 +274,7 @@ impl AgreedValues {
             reason: error.to_string(),
         })?;
         let python = path_text(&seen.join(PYTHON));
-        let node = format!("--require {}", quote_for_node(&path_text(&seen.join(NODE))));
+        let node = format!("--require {}", quotes.apply(&path_text(&seen.join(NODE))));
         let loaders = [("PYTHONPATH", python, ":"), ("NODE_OPTIONS", node, " ")];
         let mut variables = vec![
             ("PYTHONHASHSEED", secret.hash_seed.to_string()),
@@ -311,9 +312,20 @@ fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Quotes a path for `NODE_OPTIONS`.
-fn quote_for_node(path: &str) -> String {
-    format!("\"{}\"", path.replace('\\', r"\\").replace('"', "\\\""))
+/// When a path in `NODE_OPTIONS` is quoted.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum NodeQuotes {
+    Always,
+    IfNeeded,
+}
+
+impl NodeQuotes {
+    fn apply(self, path: &str) -> String {
+        if self == Self::IfNeeded && !path.contains([' ', '"', '\\']) {
+            return path.to_owned();
+        }
+        format!("\"{}\"", path.replace('\\', r"\\").replace('"', "\\\""))
+    }
 }
 
 /// Prepends `value` to each assignment to the variable `name` in a command line. This works because

@@ -36,6 +36,8 @@ pub(crate) struct Behaviour {
     pub(crate) dates_python: bool,
     /// Whether a file gets its request's time if only its attributes have changed.
     pub(crate) dates_touched_files: bool,
+    /// Whether `NODE_OPTIONS` has no needless quotes, which `node $NODE_OPTIONS` would pass on.
+    pub(crate) has_bare_node_options: bool,
     /// Whether a listing is sorted as a whole, and not in the pieces that it is read in.
     pub(crate) sorts_whole_folders: bool,
     /// Whether it cannot hide its descriptors, which only a tracer of root would still see.
@@ -81,6 +83,7 @@ impl Behaviour {
             records_volumes: is_container,
             dates_python: is_new,
             dates_touched_files: is_new,
+            has_bare_node_options: is_new,
             sorts_whole_folders: is_new,
             stays_inspectable: is_new,
             dates_all_files: is_new,

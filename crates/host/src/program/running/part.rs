@@ -6,7 +6,7 @@ use super::{
     timeline::{Timeline, with_timers},
 };
 use crate::{
-    agreed::{self, AgreedError, PreparedCommand},
+    agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
     program::{
         Author, DumpRules, DumpScript, FilesError, Mechanism, Preamble, ProgramError, ProgramPlan,
         clock_file::ClockFile,
@@ -342,7 +342,9 @@ impl ProgramPlan {
         };
         let seen = files::agreed(self.seen_home());
         let folder = files::agreed(&self.home);
-        let mut prepared = agreed.prepare_seen_at(&folder, &seen, line)?;
+        let is_bare = Behaviour::of(rules).has_bare_node_options;
+        let quotes = if is_bare { NodeQuotes::IfNeeded } else { NodeQuotes::Always };
+        let mut prepared = agreed.prepare_seen_at(&folder, &seen, line, quotes)?;
         if rules.edition > 0 {
             prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
         }
