@@ -114,8 +114,8 @@ class Guide:
         check_second_version(machines[0])
         output = machines[0].run(page.take("quorate deploy --again"))
         again = filled(page.take("quorate deploy --again"), "VERSION", output)
-        machines[1].run(Command(again.text))
-        machines[2].run(again)
+        machines[1].run(again)
+        machines[1].run(Command(f"{again.text} | grep '^running '"), is_retried=True)
         wait_for_all(machines)
 
     def back_up(self, machines: list[Machine]) -> None:

@@ -247,7 +247,7 @@ impl NewVersion {
 }
 
 /// The result of a [`NewVersion`].
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct StagedVersion {
     /// The version: a hash of the command line and the files, as 64 hex digits.
     pub version: String,
@@ -267,6 +267,9 @@ pub struct StagedVersion {
     /// What the rehearsal before the replica's vote has shown, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<Rehearsal>,
+    /// If `again` is a vote for a checkpoint: the votes so far, or else the last entry before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<crate::DeploymentStatus>,
 }
 
 /// A rehearsal after which the replica has voted.

@@ -162,6 +162,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          still be migrating. Repeat the command once `quorate status` shows it in step. If the \
          program fails at every HEAD, send it any other write first. Going back to the version \
          that served last never waits. --unchecked votes anyway, and gives that start up.";
+    "deploy-discards-votes":
+        "Here `deploy --again` deploys a copy of the running version, and every deployment ends the \
+         acceptances of other versions. That is so before edition 4, without a checkpoint \
+         interval, with layer 2, and if the first operator's instance does not serve. Finish the \
+         other deployment first, which is a checkpoint too, or repeat it afterwards.";
     "deploy-drops-start":
         "The running version has executed no request, and this deployment orders none: it goes \
          back, the running version does not start, or you have passed --unchecked. So the next \

@@ -1,5 +1,6 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
+mod checkpoint;
 mod hints;
 mod proposal;
 mod rehearsal;
@@ -220,27 +221,37 @@ impl Deploy {
                 console.line(format_args!("image     sha256:{}", image.archive.id.hash()));
             }
         }
-        let (StagedVersion { version, is_running, withdraws, rehearsal, .. }, reached) =
-            Proposal { target, authorities: &authorities, lacks_version }
-                .run(request, console)
-                .await?;
+        let proposal = Proposal { target, authorities: &authorities, lacks_version };
+        self.propose(&proposal, request, console).await
+    }
+
+    /// Votes, waits for the outcome, and prints that.
+    async fn propose(
+        &self,
+        proposal: &Proposal<'_>,
+        mut request: NewVersion,
+        console: &Console,
+    ) -> Result<(), Failure> {
+        let Proposal { target, authorities, .. } = *proposal;
+        let (staged, reached) = proposal.run(&mut request, console).await?;
+        let StagedVersion { version, is_running, withdraws, rehearsal, checkpoint, .. } = staged;
         if !console.is_json() {
             console.line(format_args!("version   {version}"));
         }
         if withdraws && !console.is_json() {
             console.line("withdrawn your acceptance of another version");
         }
-        let progress = match withdraws && !is_deployed(&reached, &version).await? {
-            true => Progress::Kept,
-            false => {
-                wait_for_rollout(&reached, Rollout { version: &version, is_old: is_running })
-                    .await?
-            }
+        let progress = if checkpoint.is_some() {
+            checkpoint::wait(proposal, &reached, &request).await?
+        } else if withdraws && !is_deployed(&reached, &version).await? {
+            Progress::Kept
+        } else {
+            wait_for_rollout(&reached, Rollout { version: &version, is_old: is_running }).await?
         };
         let sequencers = sequencers_of(&reached).await;
         let is_local = target.keys.is_none();
         if is_local && matches!(progress, Progress::Running(_)) {
-            sequencer::wait_for_all(&sequencers, &authorities, &version, is_running, console)
+            sequencer::wait_for_all(&sequencers, authorities, &version, is_running, console)
                 .await?;
         }
         let (mut json, text) = describe(&progress);
@@ -260,6 +271,10 @@ impl Deploy {
         }
         if matches!(progress, Progress::AwaitingQuorum(_)) {
             console.note(self.advice_for_others(&version));
+            if checkpoint.is_some() {
+                console
+                    .note("once more than f have voted, the other replicas follow by themselves");
+            }
         }
         if !(is_local || is_running || sequencers.is_empty() || self.again.is_some()) {
             console.note("the sequencers need the version too: their operators run this command");

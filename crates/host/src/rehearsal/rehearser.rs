@@ -91,14 +91,22 @@ impl<D: Disk> Rehearser<D> {
         discarded: DiscardedRoutes,
         earlier: Option<&Fault>,
     ) -> Option<Verdict> {
-        let earlier = earlier.map(|fault| fault.evidence.clone()).unwrap_or_default();
-        let asks_dump = kind == CheckpointKind::Dump;
-        let change = Change { asks_dump, discarded, earlier, ..Change::default() };
         tokio::select! {
             biased;
             () = self.deployment_waits.notified() => None,
-            verdict = self.run(None, change) => Some(verdict),
+            verdict = self.run(None, checkpoint_change(kind, discarded, earlier)) => Some(verdict),
         }
+    }
+
+    /// Likewise for an operator, who is served like one that deploys.
+    pub async fn checkpoint_now(
+        &self,
+        kind: CheckpointKind,
+        discarded: DiscardedRoutes,
+        earlier: Option<&Fault>,
+    ) -> Verdict {
+        self.deployment_waits.notify_waiters();
+        self.run(None, checkpoint_change(kind, discarded, earlier)).await
     }
 
     /// Ends all rehearsals for good, and waits until their files are gone.
@@ -138,6 +146,15 @@ impl<D: Disk> Rehearser<D> {
         let _ = thread::Builder::new().name("rehearsal".into()).spawn(work);
         receiver.await.unwrap_or_else(|_| Verdict::Untested("its thread has failed".to_owned()))
     }
+}
+
+fn checkpoint_change(
+    kind: CheckpointKind,
+    discarded: DiscardedRoutes,
+    earlier: Option<&Fault>,
+) -> Change {
+    let earlier = earlier.map(|fault| fault.evidence.clone()).unwrap_or_default();
+    Change { asks_dump: kind == CheckpointKind::Dump, discarded, earlier, ..Change::default() }
 }
 
 impl<D: Disk> RehearsalParts<D> {

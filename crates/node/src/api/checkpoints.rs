@@ -10,7 +10,7 @@
 mod budget;
 mod deadline;
 mod round;
-mod tail;
+pub(super) mod tail;
 
 use crate::api::backend::{Node, blocking};
 use budget::Budget;

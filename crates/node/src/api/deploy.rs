@@ -3,6 +3,7 @@
 
 mod again;
 mod calls;
+mod checkpoint;
 mod dropped;
 mod missing;
 mod own_acceptance;
@@ -206,6 +207,17 @@ impl Node {
     /// Implements [`quorate_gateway::OperationsBackend::deploy`].
     pub(crate) async fn add_version(&self, new: NewVersion) -> Result<StagedVersion, Refusal> {
         let plan = self.check_version(&new)?;
+        match self.ask_for_checkpoint(plan, &new).await? {
+            Some(staged) => Ok(staged),
+            None => self.stage_version(plan, new).await,
+        }
+    }
+
+    async fn stage_version(
+        &self,
+        plan: &ProgramPlan,
+        new: NewVersion,
+    ) -> Result<StagedVersion, Refusal> {
         // If the log requires a version that this replica lacks, adding it proposes nothing.
         let missing = self.status.instance().and_then(|instance| {
             instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
@@ -232,9 +244,7 @@ impl Node {
             is_new: is_new || missing == Some(version),
             is_running,
             withdraws,
-            removes: RemovedFiles::default(),
-            start: None,
-            rehearsal: None,
+            ..StagedVersion::default()
         };
         // A member must always be able to add a decided version.
         if proposes {

@@ -184,15 +184,7 @@ impl SequencerOperations for Front {
         let (version, is_new) =
             deploy::store(versions, new, required.into_iter().collect(), None).await?;
         let is_running = required == Some(version);
-        Ok(StagedVersion {
-            version: version.to_string(),
-            is_new,
-            is_running,
-            withdraws: false,
-            removes: Default::default(),
-            start: None,
-            rehearsal: None,
-        })
+        Ok(StagedVersion { version: version.to_string(), is_new, is_running, ..Default::default() })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Hands a version to the operator's replicas, and has them vote for it.
 
-use super::{hints, rehearsal, rules};
+use super::{checkpoint, hints, rehearsal, rules};
 use crate::{
     Console, Failure,
     operations::{TargetReplicas, post},
@@ -54,35 +54,27 @@ impl Proposal<'_> {
     /// Returns it, with the replicas that were reached.
     pub(super) async fn run(
         &self,
-        mut request: NewVersion,
+        request: &mut NewVersion,
         console: &Console,
     ) -> Result<(StagedVersion, Vec<Endpoint>), Failure> {
         let Staging { mut reached, supplied, last, is_change } =
-            self.stage(&mut request, console).await?;
+            self.stage(request, console).await?;
         reached.retain(|endpoint| self.target.voter(endpoint).is_some());
         self.target.check_enough(reached.iter(), "deploy-unanswered")?;
         let mut staged =
             last.ok_or_else(|| Failure::failed("deploy-unanswered", "no replica is reachable"))?;
-        if staged.is_running && !staged.is_new && !staged.withdraws {
-            rules::check_none_pending(&reached, &staged.version).await?;
+        if staged.checkpoint.is_none() {
+            self.check_is_change(&staged, is_change, request, &reached).await?;
+            if let (Some(_), Some(first), false) =
+                (&request.again, reached.first(), staged.is_running)
+            {
+                checkpoint::warn_of_discarded_votes(first, &staged.version, console).await;
+            }
         }
-        // One organisation cannot know whether the others already form a quorum, and any operator
-        // may correct the readiness settings of a deployed version.
-        let may_repeat = self.target.keys.is_some()
-            || request.again.is_some()
-            || request.ready_output.is_some()
-            || request.start_wait_ms.is_some();
-        if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
-            let message = format!("the service already runs this version, {}", staged.version);
-            return Err(Failure::failed("deploy-same-version", message).hint(
-                "the command line and the hashed files are unchanged; to deploy another virtual \
-                 environment or linked folder, change a file such as requirements.txt too",
-            ));
-        }
-        print_effects(console, &request, &staged);
+        print_effects(console, request, &staged);
         request.accept = true;
         for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
-            let vote = self.send_with_hints(endpoint, &request);
+            let vote = self.send_with_hints(endpoint, request);
             let discarded = DiscardedRoutes::among(&request.discard);
             let voted = rehearsal::explain_wait(vote, &discarded, console).await?;
             if voted.version != staged.version {
@@ -97,6 +89,33 @@ impl Proposal<'_> {
             }
         }
         Ok((staged, reached))
+    }
+
+    /// Refuses the running version, unless an operator may have a reason to repeat it.
+    async fn check_is_change(
+        &self,
+        staged: &StagedVersion,
+        is_change: bool,
+        request: &NewVersion,
+        reached: &[Endpoint],
+    ) -> Result<(), Failure> {
+        if staged.is_running && !staged.is_new && !staged.withdraws {
+            rules::check_none_pending(reached, &staged.version).await?;
+        }
+        // One organisation cannot know whether the others already form a quorum, and any operator
+        // may correct the readiness settings of a deployed version.
+        let may_repeat = self.target.keys.is_some()
+            || request.again.is_some()
+            || request.ready_output.is_some()
+            || request.start_wait_ms.is_some();
+        if is_change || may_repeat && is_deployed(reached, &staged.version).await? {
+            return Ok(());
+        }
+        let message = format!("the service already runs this version, {}", staged.version);
+        Err(Failure::failed("deploy-same-version", message).hint(
+            "the command line and the hashed files are unchanged; to deploy another virtual \
+             environment or linked folder, change a file such as requirements.txt too",
+        ))
     }
 
     async fn stage(&self, request: &mut NewVersion, console: &Console) -> Result<Staging, Failure> {
@@ -169,7 +188,7 @@ impl Proposal<'_> {
             || self.lacks_version && ["not-ready", "program-options"].contains(&&*failure.code)
     }
 
-    async fn send(
+    pub(super) async fn send(
         &self,
         endpoint: &Endpoint,
         request: &NewVersion,

@@ -160,3 +160,37 @@ fn a_version_drops_a_header_that_earlier_entries_keep() {
     let audit = "audit --policy cluster/policy.txt --config cluster/r0/quorate.toml cluster/r0";
     fixture.user.run(&Vec::from_iter(audit.split(' '))).exits(0);
 }
+
+#[test]
+fn a_checkpoint_on_demand_needs_two_operators_and_leaves_their_acceptances() {
+    let options = ["--checkpoint-entries", "10000"];
+    let Some((fixture, _dev)) = Fixture::start_with(COUNTER, &options) else { return };
+    let again = |operator: usize, ticket: &str| {
+        let config = format!("--config=cluster/r{operator}/quorate.toml");
+        fixture.user.line(format!("deploy --output=json {config} --again {ticket}").trim_end())
+    };
+    let accept =
+        |operator| fixture.deploy_as(operator, "--output=json --discard=/").exits(0).json();
+    fixture.count(0).exits(0);
+    fixture.user.write("app/form", "{} second");
+    let version = [0, 1].map(accept)[0]["version"].clone();
+
+    let first = again(1, "").exits(0).json();
+    assert_eq!((&first["running"], &first["accepted"][0]["replica"]), (&false.into(), &1.into()));
+    let ticket = first["version"].as_str().unwrap();
+    again(2, ticket).exits(0);
+    let has_state = |i| {
+        fs::read_dir(fixture.data(i).join("versions"))
+            .unwrap()
+            .flatten()
+            .any(|entry| entry.file_name().to_string_lossy().starts_with("kept-"))
+    };
+    wait_for("the checkpoint", || (0..4).all(has_state));
+    let late = [3, 0].map(|operator| again(operator, ticket).exits(0).json());
+    assert!(late[0]["running"] == true && late[0]["decided"] == late[1]["decided"], "{late:?}");
+    assert_ne!(again(0, "").exits(0).json()["version"], ticket);
+
+    let third = accept(2);
+    assert_eq!((&third["version"], &third["running"]), (&version, &true.into()));
+    assert_eq!(fixture.count(0).exits(0).stdout, "2 second");
+}

@@ -61,7 +61,7 @@ impl ProgramVersions {
         if path.exists() { ignore_not_found(fs::remove_file(path)) } else { Ok(()) }
     }
 
-    /// Marks and deletes what is unused, unless somebody has the lock. Returns the deleted versions.
+    /// Marks and deletes what is unused, unless somebody has the lock. Returns what is deleted.
     /// The `needed` and the `decided` ones stay, and so do the first and the last two that ran.
     pub fn delete_unused(
         &self,

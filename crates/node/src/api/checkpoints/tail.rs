@@ -7,7 +7,7 @@ use quorate_types::{Committee, Index, LogItem, ReplicaId, UnixMillis};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-pub(super) struct Tail {
+pub(in crate::api) struct Tail {
     /// The first entry after the switch.
     pub(super) since: Index,
     /// The first entry that has not been read.
@@ -23,7 +23,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    pub(super) fn new(since: Index) -> Self {
+    pub(in crate::api) fn new(since: Index) -> Self {
         Self {
             since,
             next: since,
@@ -35,7 +35,7 @@ impl Tail {
         }
     }
 
-    pub(super) fn add(&mut self, chain: ChainRules, entry: Index, item: &LogItem) {
+    pub(in crate::api) fn add(&mut self, chain: ChainRules, entry: Index, item: &LogItem) {
         self.next = entry.next();
         if item.entry.starts_with("quorate-policy/") {
             self.votes.clear();
@@ -70,11 +70,14 @@ impl Tail {
     }
 
     /// Whether a switch follows without any further vote.
-    pub(super) fn is_decided(&self, committee: Committee) -> bool {
+    pub(in crate::api) fn is_decided(&self, committee: Committee) -> bool {
         self.has_decision || self.voters(self.since, committee).decision().is_some()
     }
 
-    pub(super) fn has_cast(&self, CheckpointVote { replica, since, kind }: CheckpointVote) -> bool {
+    pub(in crate::api) fn has_cast(
+        &self,
+        CheckpointVote { replica, since, kind }: CheckpointVote,
+    ) -> bool {
         self.votes.get(&(replica, kind)) >= Some(&since)
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 const DROPS_DATA: &str = "deploy-drops-data";
 
 /// Longer than any rehearsal, including its wait for another operator's.
-const WAIT_MAX: Duration = Duration::from_secs(3_600);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 impl Node {
     /// Returns `None` if the operator has discarded every route.
@@ -73,7 +73,7 @@ impl Node {
 }
 
 /// The way back is never refused, because operators may have no other.
-fn judge(verdict: Verdict, goes_back: bool) -> Result<Rehearsal, Refusal> {
+pub(super) fn judge(verdict: Verdict, goes_back: bool) -> Result<Rehearsal, Refusal> {
     match verdict {
         Verdict::Passed(Pass { requests, notes, .. }) => {
             Ok(Rehearsal { requests: requests as u64, notes, ..Rehearsal::default() })

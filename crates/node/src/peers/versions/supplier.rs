@@ -1,4 +1,4 @@
-//! Answers the peers' questions about versions, and sends them parts. It reads files, and may block.
+//! Answers the peers' questions about versions, and sends them parts. It blocks on files.
 
 use quorate_host::program::{
     ProgramPlan, Readiness,

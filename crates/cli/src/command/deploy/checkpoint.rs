@@ -1,0 +1,89 @@
+//! `deploy --again`, where that is a vote for a checkpoint, and not the deployment of a copy.
+
+use super::{POLL_PERIOD, Progress, ROLLOUT_TIMEOUT, proposal::Proposal};
+use crate::{Console, Failure, status};
+use quorate_client::{Authorities, Endpoint};
+use quorate_gateway::{DeploymentStatus, NewVersion};
+use std::time::Instant;
+use tokio::time::sleep;
+
+/// Waits until the reached replicas serve from the checkpoint. Does not wait for other
+/// organisations.
+pub(super) async fn wait(
+    proposal: &Proposal<'_>,
+    reached: &[Endpoint],
+    request: &NewVersion,
+) -> Result<Progress, Failure> {
+    let request = NewVersion { accept: false, ..request.clone() };
+    let began = Instant::now();
+    let mut decided = 0;
+    for endpoint in reached {
+        loop {
+            let staged = proposal.send(endpoint, &request).await?;
+            let votes = staged.checkpoint.unwrap_or_default();
+            if !staged.is_running && reached.len() == 1 {
+                return Ok(Progress::AwaitingQuorum(votes));
+            }
+            let status = status::fetch(&Authorities::of_system(), endpoint).await?;
+            let instance = status.instance.as_ref();
+            if let Some(entry) = votes.decided
+                && instance.is_some_and(|instance| instance.state == "in-step")
+            {
+                decided = entry;
+                break;
+            }
+            if began.elapsed() >= ROLLOUT_TIMEOUT {
+                let reason = instance.and_then(|instance| instance.reason.as_deref());
+                let message = format!(
+                    "r{} does not serve from the checkpoint yet: {}",
+                    status.replica,
+                    reason.unwrap_or("it is still on its way there")
+                );
+                return Err(Failure::failed("deploy-unanswered", message)
+                    .hint("`quorate status` shows the progress"));
+            }
+            sleep(POLL_PERIOD).await;
+        }
+    }
+    Ok(Progress::Running(decided))
+}
+
+/// Names the acceptances that the deployment of a copy will discard.
+pub(super) async fn warn_of_discarded_votes(replica: &Endpoint, copy: &str, console: &Console) {
+    let status = status::fetch(&Authorities::of_system(), replica).await.ok();
+    let deployment = status.and_then(|status| status.deployment).unwrap_or_default();
+    if let Some(warning) = discarded_votes(&deployment, copy) {
+        console.warning("deploy-discards-votes", &warning);
+    }
+}
+
+fn discarded_votes(deployment: &DeploymentStatus, copy: &str) -> Option<String> {
+    let others = deployment.accepted.iter().filter(|vote| vote.version != copy);
+    let named = others.map(|vote| format!("{:.16} by r{}", vote.version, vote.replica));
+    let named = Vec::from_iter(named).join(", ");
+    if named.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "this discards the acceptances of {named}. Those operators must deploy again afterwards, \
+         and will see another hash"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_gateway::AcceptedVersion;
+
+    #[test]
+    fn a_copy_names_the_acceptances_of_other_versions() {
+        let vote =
+            |replica, version: &str| AcceptedVersion { replica, version: version.repeat(64) };
+        let mut deployment =
+            DeploymentStatus { accepted: vec![vote(0, "a")], ..Default::default() };
+        assert_eq!(discarded_votes(&deployment, &"a".repeat(64)), None);
+        deployment.accepted.push(vote(2, "b"));
+        let warning = discarded_votes(&deployment, &"a".repeat(64)).unwrap();
+        assert!(warning.contains("of bbbbbbbbbbbbbbbb by r2."), "{warning}");
+    }
+}
