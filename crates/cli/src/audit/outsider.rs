@@ -47,7 +47,10 @@ impl Outsider<'_> {
     ) -> Result<FreshInstance, Failure> {
         let (settings, store) = (self.settings()?, versions_in(self.backup));
         let states = log.backup_states(self.backup, self.policies)?;
-        let state = if states.contents.is_whole() { None } else { states.proven()? };
+        // A member that has joined later may know only the first version's name.
+        let lacks_first = store.stored_first().is_some_and(|first| !store.contains(&first));
+        let state =
+            if states.contents.is_whole() && !lacks_first { None } else { states.proven()? };
         let first = state.as_ref().map(|state| state.version).or_else(|| store.stored_first());
         let first = first.ok_or_else(|| self.lacks("versions/first"))?;
 

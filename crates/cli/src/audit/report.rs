@@ -177,8 +177,8 @@ fn describe(beginning: Beginning) -> String {
              `copy.rules.first_version` in the status of f + 1 gateways"
         ),
         Beginning::SignedState { next, missing_from: None } => format!(
-            "the log is pruned, so the execution began at entry {next}, from a state that f + 1 \
-             members have signed"
+            "the log is pruned or its first version is missing, so the execution began at entry \
+             {next}, from a state that f + 1 members have signed"
         ),
         Beginning::SignedState { next, missing_from: Some(first) } => format!(
             "the version of entry {first} is missing, so the execution skipped to entry {next}, \

@@ -10,6 +10,7 @@
 //! DATA/versions/VERSION/system, system-changed   the machine's files that it uses
 //! DATA/versions/VERSION/files-hash   of the first version: the hash without the command line
 //! DATA/versions/first            the version that `quorate.toml` names
+//! DATA/versions/ready            the peers' default readiness, if `quorate.toml` names no version
 //! DATA/versions/first-fixed      there has been another version, which is deleted now
 //! ```
 //!
@@ -195,15 +196,24 @@ impl ProgramVersions {
     }
 
     fn stored_readiness(&self, version: &Digest) -> (Option<String>, Option<u64>) {
-        let bytes = fs::read(self.folder(version).join(READY_FILE)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        read_readiness(&self.folder(version))
+    }
+
+    /// Adds what a member's peers have configured, if it has joined without the first version.
+    fn default_readiness(&self, configured: &Readiness) -> Readiness {
+        let (output, wait_ms) = read_readiness(self.path());
+        Readiness {
+            output: configured.output.clone().or(output),
+            wait: configured.wait.max(Duration::from_millis(wait_ms.unwrap_or(0))),
+        }
     }
 
     fn readiness(&self, version: &Digest, configured: &Readiness) -> Readiness {
         let (output, wait_ms) = self.stored_readiness(version);
+        let default = self.default_readiness(configured);
         Readiness {
-            output: output.or_else(|| configured.output.clone()),
-            wait: wait_ms.map_or(configured.wait, Duration::from_millis),
+            output: output.or(default.output),
+            wait: wait_ms.map_or(default.wait, Duration::from_millis),
         }
     }
 
@@ -250,6 +260,11 @@ impl ProgramVersions {
     pub fn folder(&self, version: &Digest) -> PathBuf {
         self.path().join(version.to_string())
     }
+}
+
+fn read_readiness(folder: &Path) -> (Option<String>, Option<u64>) {
+    let bytes = fs::read(folder.join(READY_FILE)).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
 /// What happens to the unhashed parts of a version that is stored already.

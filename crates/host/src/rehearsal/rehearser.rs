@@ -98,15 +98,14 @@ impl<D: Disk> Rehearser<D> {
         }
     }
 
-    /// Likewise for an operator, who is served like one that deploys.
+    /// Rehearses a checkpoint for an operator, who is served like one that deploys.
     pub async fn checkpoint_now(
         &self,
         kind: CheckpointKind,
         discarded: DiscardedRoutes,
-        earlier: Option<&Fault>,
     ) -> Verdict {
         self.deployment_waits.notify_waiters();
-        self.run(None, checkpoint_change(kind, discarded, earlier)).await
+        self.run(None, checkpoint_change(kind, discarded, None)).await
     }
 
     /// Ends all rehearsals for good, and waits until their files are gone.

@@ -33,7 +33,7 @@ pub struct Pass {
     /// What was not checked, or has changed without counting as a loss.
     pub notes: Vec<String>,
     /// Whether the probes of an earlier fault were among them.
-    pub covers_evidence: bool,
+    pub(super) covers_evidence: bool,
 }
 
 /// The kinds of evidence against a switch.

@@ -58,6 +58,9 @@ fn sweep(
     running: Digest,
     deployments: &Deployments,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    if in_use.states.has_files_for_repair() {
+        return Ok(());
+    }
     let mut decided = in_use.decided(deployments)?;
     decided.extend(deployments.version.map(|version| (deployments.decided, version)));
     let mut needed = in_use.states.named_versions()?;

@@ -41,6 +41,16 @@ pub(crate) struct Dispatcher<M> {
     pub(crate) versions: Option<Arc<VersionExchange>>,
 }
 
+impl<M> Dispatcher<M> {
+    /// A member whose operator runs the instance ignores these frames.
+    fn receive_version(&self, from: ReplicaId, frame: &[u8]) -> bool {
+        match &self.versions {
+            Some(versions) => versions.receive(from, frame),
+            None => VersionMessage::from_frame(frame).is_some(),
+        }
+    }
+}
+
 impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     fn is_bulk(frame: &[u8]) -> bool {
         carrier::is_piece(frame) || StateMessage::is_part(frame) || VersionMessage::is_part(frame)
@@ -52,7 +62,7 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
             || self.status.reachability.is_member(from)
                 && self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes))
             || self.checkpoints.as_ref().is_some_and(|it| it.receive(from, &bytes))
-            || self.versions.as_ref().is_some_and(|versions| versions.receive(from, &bytes))
+            || self.receive_version(from, &bytes)
             || self.status.deadlines.receive(from, &bytes)
         {
             return Ok(());

@@ -8,7 +8,8 @@
 //!    chooses no size, and its bytes reach no parser.
 //! 3. No hash covers a version's readiness. The replica takes an output that f + 1 members name,
 //!    and the (f + 1)-th longest wait. So it hears all linked members, or waits for one period.
-//! 4. No entry names the first version. The replica takes the name that f + 1 members give.
+//! 4. No entry names the first version. The replica takes the name that f + 1 members give, and
+//!    with it the readiness that they have configured.
 //! 5. A holder supplies only versions that are in use. It also stores those that operators have
 //!    merely proposed, and their variables are secret.
 //!
@@ -56,8 +57,8 @@ pub enum VersionInput {
 pub enum VersionEffect {
     /// Send a message.
     Send(ReplicaId, VersionMessage),
-    /// Store the name of the first version.
-    NameFirst(Digest),
+    /// Store the name of the first version, and the readiness of versions that have none of their own.
+    NameFirst(Digest, Readiness),
     /// Append a part. Offset 0 begins a new file.
     Write {
         /// The part's offset.
@@ -223,7 +224,10 @@ impl Search {
             return self.need(now, committee, out);
         };
         match self.wanted {
-            Wanted::FirstName => out.push(VersionEffect::NameFirst(file.digest)),
+            Wanted::FirstName if !self.has_heard_all(now) => {}
+            Wanted::FirstName => {
+                out.push(VersionEffect::NameFirst(file.digest, self.agreed_readiness(committee)));
+            }
             Wanted::Piece(_) if self.fetcher.is_fetching() => self.need(now, committee, out),
             Wanted::Piece(_) if file.bytes.saturating_mul(ROOM_FACTOR) > self.room => {}
             Wanted::Piece(name) if name.piece == Piece::Folder && !self.has_heard_all(now) => {}

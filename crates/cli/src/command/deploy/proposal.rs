@@ -84,8 +84,10 @@ impl Proposal<'_> {
             if let Some(rehearsed) = voted.rehearsal {
                 rehearsal::print(&rehearsed, &discarded, console);
                 staged.rehearsal = Some(rehearsed);
-                // This operator's other replicas have the same data, on the same machine.
-                request.discard.push(rehearsal::ALL_ROUTES.to_owned());
+                // This operator's other replicas have the same data, but each has its own holds.
+                if staged.checkpoint.is_none() {
+                    request.discard.push(rehearsal::ALL_ROUTES.to_owned());
+                }
             }
         }
         Ok((staged, reached))

@@ -217,6 +217,14 @@ impl KeptStates {
         Ok(named.flatten().collect())
     }
 
+    /// Whether files lie aside that only operators delete. They do not name their version.
+    pub fn has_files_for_repair(&self) -> bool {
+        let entries = std::fs::read_dir(self.home()).into_iter().flatten().flatten();
+        entries
+            .map(|entry| entry.file_name())
+            .any(|name| name.to_string_lossy().starts_with("previous-"))
+    }
+
     /// Whether the newest kept state belongs to a version that is missing here.
     pub fn lacks_running_version(&self) -> bool {
         self.newest().is_some_and(|(manifest, _)| !self.versions().contains(&manifest.version))

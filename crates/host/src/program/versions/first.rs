@@ -140,6 +140,7 @@ impl ProgramVersions {
 mod tests {
     use super::*;
     use crate::program::states::tests::Fixture;
+    use quorate_replica::checkpoints::versions::Readiness;
 
     #[test]
     fn a_member_without_a_first_version_stores_none_and_takes_the_name_that_it_gets() {
@@ -155,5 +156,8 @@ mod tests {
             assert_eq!(fixture.states.first_version(&plan), Ok(first));
         }
         assert_eq!(versions.first_plan(&plan).command, "run");
+        let ready = Readiness { output: Some("up".to_owned()), wait_ms: 7 };
+        versions.adopt_defaults(&first, &ready).unwrap();
+        assert_eq!(versions.offered_readiness(Some(&fixture.add("next")), &plan.readiness), ready);
     }
 }

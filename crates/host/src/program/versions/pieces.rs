@@ -154,10 +154,34 @@ impl ProgramVersions {
         OpenPiece::hash_all(segments).or(Err(NoOffer::Lacks))
     }
 
-    /// Returns the settings with which this replica starts a version.
-    pub fn offered_readiness(&self, version: &Digest, own: &Readiness) -> versions::Readiness {
-        let Readiness { output, wait } = self.readiness(version, own);
+    /// Returns the settings with which this replica starts a version, or any that has none.
+    pub fn offered_readiness(
+        &self,
+        version: Option<&Digest>,
+        own: &Readiness,
+    ) -> versions::Readiness {
+        let Readiness { output, wait } = match version {
+            Some(version) => self.readiness(version, own),
+            None => self.default_readiness(own),
+        };
         versions::Readiness { output, wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) }
+    }
+
+    /// Whether the peers have named the first version and their default readiness.
+    pub fn has_defaults_of_peers(&self) -> bool {
+        self.path().join(READY_FILE).exists()
+    }
+
+    /// Stores both.
+    pub fn adopt_defaults(
+        &self,
+        first: &Digest,
+        readiness: &versions::Readiness,
+    ) -> Result<(), FilesError> {
+        self.name_first(first)?;
+        let path = self.path().join(READY_FILE);
+        let text = serde_json::json!([readiness.output, readiness.wait_ms]).to_string();
+        write(&path, text).map_err(FilesError::at(&path))
     }
 
     /// Creates the file for a piece.

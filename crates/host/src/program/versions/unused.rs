@@ -110,7 +110,18 @@ impl ProgramVersions {
         }
         let with_entry = |version: Digest| Some((read_number(&path_of(&version))?, version));
         let noted = BTreeSet::from_iter(self.all().into_iter().filter_map(with_entry));
-        Ok(noted.into_iter().rev().take(2).map(|(_entry, version)| version).collect())
+        let again_of = |version: &Digest| self.rules_of(version).map(|rules| rules.again);
+        let mut last = Vec::new();
+        for (_entry, version) in noted.into_iter().rev() {
+            // Only the copy of `deploy --again` changes that rule, and it is the same program.
+            let is_predecessor =
+                last.last().is_some_and(|next| again_of(next) == again_of(&version));
+            last.push(version);
+            if is_predecessor {
+                break;
+            }
+        }
+        Ok(last)
     }
 
     /// Returns the versions that have had their mark for long enough.
@@ -193,7 +204,9 @@ mod tests {
         let versions = fixture.states.versions();
         let first = fixture.states.first_version(&fixture.plan).unwrap();
         let [old, previous, running, accepted] = ["a", "b", "c", "d"].map(|it| add(&fixture, it));
-        let decided = [(Index(5), old), (Index(6), previous), (Index(70), running)].into();
+        let (copy, _is_new) = versions.add_again(&running).unwrap();
+        let decided = [5, 6, 70, 80].map(Index).into_iter().zip([old, previous, running, copy]);
+        let decided = decided.collect();
         for now in [0, WEEK] {
             let deleted = versions.delete_unused(&[accepted].into(), &decided, UnixMillis(now));
             assert_eq!(deleted, Ok(Vec::new()));

@@ -11,16 +11,21 @@ use super::{
     waiting::{CATCH_UP_TIMEOUT, wait_until},
 };
 use crate::api::{backend::Node, checkpoints::tail::Tail};
-use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, Rehearsal, StagedVersion};
+use quorate_gateway::{
+    AcceptedVersion, DeploymentStatus, NewVersion, ProgramWarning, Rehearsal, StagedVersion,
+};
 use quorate_host::{
     CHECKPOINT_HELD, CheckpointKind, CheckpointVote, InstanceMetrics, InstanceState,
     program::{ProgramPlan, parse_digest, states::KeptStates},
-    rehearsal::{DiscardedRoutes, Hold, Verdict},
+    rehearsal::{DiscardedRoutes, FaultKind, Hold},
 };
 use quorate_types::{Digest, Index, Refusal, ReplicaId};
 
 /// A ticket is the hash in its votes, whose last bytes give way to their entry.
 const ENTRY_OFFSET: usize = 24;
+
+const FOLLOWS: &str = "no vote was cast, because this replica's instance has not reached that \
+                       point; the replica follows f + 1 other votes by itself";
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Ticket {
@@ -78,40 +83,43 @@ impl Node {
         }
         let states = KeptStates::beside(&plan.home);
         let own = || {
-            let (since, version) = instance.last_start().filter(|_start| is_in_step(instance))?;
+            let (since, version) = instance.last_start()?;
             next_ticket(&states, plan, since, &version)
         };
+        let is_current = || is_in_step(instance) && self.status.latest().readiness.is_ready();
         let ticket = if named.is_empty() {
-            let may_vote = |version| states.versions().needs_checkpoint_votes(&version);
-            if instance.version().is_some_and(may_vote) {
-                wait_until(CATCH_UP_TIMEOUT, || is_in_step(instance) || instance.is_broken()).await;
+            if own().is_some() {
+                wait_until(CATCH_UP_TIMEOUT, || is_current() || instance.is_broken()).await;
             }
-            own()
+            if is_current() { own() } else { None }
         } else {
             Ticket::parse(named)
         };
         let Some(ticket) = ticket else { return Ok(None) };
         // A vote for a later switch would keep this replica from voting for the present one.
-        let is_known = || {
-            let fits = !is_in_step(instance) || own() == Some(ticket);
-            later_switch(instance, ticket).is_some()
-                || fits && ticket.since.0 <= self.published.size()
-        };
-        if !wait_until(STATUS_LAG_MAX, is_known).await {
+        let is_known = || later_switch(instance, ticket).is_some() || own() == Some(ticket);
+        let is_known = wait_until(STATUS_LAG_MAX, is_known).await;
+        if !is_known && is_in_step(instance) {
             return Err(outdated("that is not this program's next checkpoint"));
         }
         let mut staged = self.describe_checkpoint(instance, &states, ticket).await?;
         let is_own = |vote: &AcceptedVersion| vote.replica == self.config.me().0;
         let has_voted = staged.checkpoint.iter().flat_map(|votes| &votes.accepted).any(is_own);
-        if new.accept && !staged.is_running && !has_voted {
-            let rehearsal = self.rehearse_checkpoint(instance, &states, ticket, new).await?;
-            if later_switch(instance, ticket).is_none() {
-                self.order_vote(ticket).await?;
-            }
-            staged = self.describe_checkpoint(instance, &states, ticket).await?;
-            staged.rehearsal = rehearsal;
+        if !new.accept || staged.is_running || has_voted {
+            return Ok(Some(staged));
         }
-        Ok(Some(staged))
+        if !is_known {
+            let warning =
+                ProgramWarning { code: "not-ready".to_owned(), reason: FOLLOWS.to_owned() };
+            staged.rehearsal = Some(Rehearsal { warning: Some(warning), ..Rehearsal::default() });
+            return Ok(Some(staged));
+        }
+        let rehearsal = self.rehearse_checkpoint(instance, &states, ticket, new).await?;
+        if later_switch(instance, ticket).is_none() {
+            self.order_vote(ticket).await?;
+        }
+        let staged = self.describe_checkpoint(instance, &states, ticket).await?;
+        Ok(Some(StagedVersion { rehearsal, ..staged }))
     }
 
     async fn describe_checkpoint(
@@ -171,22 +179,19 @@ impl Node {
         if discarded.covers_all() {
             return Ok(None);
         }
-        let held = |kind, since| {
-            Hold::read(&self.config.data(), kind, since)
-                .filter(|hold| !hold.is_discarded(&discarded))
-        };
-        let mut hold = held(CheckpointKind::Plain, ticket.since);
-        if hold.is_none() && ticket.kind == CheckpointKind::Dump {
-            hold = held(CheckpointKind::Dump, states.last_dump().min(ticket.since));
+        let data = self.config.data();
+        let mut holds = Vec::from_iter(Hold::read(&data, CheckpointKind::Plain, ticket.since));
+        if ticket.kind == CheckpointKind::Dump {
+            holds.extend(Hold::read(&data, ticket.kind, states.last_dump().min(ticket.since)));
         }
-        let earlier = hold.as_ref().map(|hold| &hold.fault);
+        check_holds(&holds, &discarded)?;
         let verdict = tokio::select! {
-            verdict = rehearser.checkpoint_now(ticket.kind, discarded, earlier) => verdict,
+            verdict = rehearser.checkpoint_now(ticket.kind, discarded) => verdict,
             true = wait_until(WAIT_MAX, || later_switch(instance, ticket).is_some()) => {
                 return Ok(None);
             }
         };
-        judge_checkpoint(verdict, hold.as_ref()).map(Some)
+        judge(verdict, false).map(Some)
     }
 
     async fn order_vote(&self, ticket: Ticket) -> Result<(), Refusal> {
@@ -220,26 +225,20 @@ fn next_ticket(
     })
 }
 
-/// A hold stays unless the rehearsal has shown its data.
-fn judge_checkpoint(verdict: Verdict, hold: Option<&Hold>) -> Result<Rehearsal, Refusal> {
-    let is_conclusive = match &verdict {
-        Verdict::Passed(pass) => pass.covers_evidence,
-        Verdict::Failed(_) => true,
-        Verdict::Untested(_) => false,
-    };
-    match hold {
-        Some(hold) if !is_conclusive => {
-            let detail = format!("no vote was cast (--discard / skips this): {}", hold.reason());
-            Err(Refusal::new(409, CHECKPOINT_HELD, detail))
-        }
-        _ => judge(verdict, false),
-    }
+/// Only the replica's own rehearsals end a hold. But a program that needs an operator's request
+/// after each start can only have checkpoints on demand.
+fn check_holds(holds: &[Hold], discarded: &DiscardedRoutes) -> Result<(), Refusal> {
+    let refuses =
+        |hold: &&Hold| hold.fault.kind != FaultKind::Unavailable && !hold.is_discarded(discarded);
+    let Some(hold) = holds.iter().find(refuses) else { return Ok(()) };
+    let detail = format!("no vote was cast (--discard / skips this check): {}", hold.reason());
+    Err(Refusal::new(409, CHECKPOINT_HELD, detail))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_host::rehearsal::{Fault, FaultKind};
+    use quorate_host::rehearsal::{Fault, Verdict};
 
     #[test]
     fn a_ticket_names_its_switch_and_its_kind_and_no_other_hash_is_one() {
@@ -255,12 +254,16 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_refuses_the_vote_although_the_rehearsal_could_not_be_repeated() {
-        let fault = Fault::of_program(FaultKind::LostData, "GET /cart is empty".to_owned());
-        let hold = Hold::after(None, Verdict::Failed(fault), Index(1));
-        let untested = || Verdict::Untested("no room".to_owned());
-        assert!(judge_checkpoint(untested(), None).unwrap().untested.is_some());
-        let refusal = judge_checkpoint(untested(), hold.as_ref()).unwrap_err();
+    fn any_hold_for_lost_data_refuses_the_vote_unless_it_is_discarded() {
+        let holds = [FaultKind::Unavailable, FaultKind::LostData].map(|kind| {
+            let mut fault = Fault::of_program(kind, "GET /cart is empty".to_owned());
+            fault.routes = vec!["/cart".to_owned()];
+            Hold::after(None, Verdict::Failed(fault), Index(1)).unwrap()
+        });
+        let discarding = |route: &str| DiscardedRoutes::among(&[route.to_owned()]);
+        assert_eq!(check_holds(&holds[..1], &discarding("/other")), Ok(()));
+        assert_eq!(check_holds(&holds, &discarding("/cart")), Ok(()));
+        let refusal = check_holds(&holds, &discarding("/other")).unwrap_err();
         assert!(refusal.code == CHECKPOINT_HELD && refusal.detail.contains("/cart"), "{refusal:?}");
     }
 }

@@ -45,7 +45,8 @@ pub(super) struct FetchDriver {
     links: Links,
     fetch: VersionFetch,
     incoming: Option<IncomingPiece>,
-    /// Backups name the first version, so a member asks for that even if it never runs it.
+    /// Backups name the first version, and deployments need the default readiness. So a member asks
+    /// for both, even if it never runs that version.
     lacks_first_name: bool,
     /// What keeps this machine from fetching, and until when.
     failure: Option<(String, Instant)>,
@@ -57,7 +58,7 @@ impl FetchDriver {
         let versions = ProgramVersions::beside(&plan.home);
         Self {
             plan: Arc::new(plan.clone()),
-            lacks_first_name: !plan.names_first_version() && versions.stored_first().is_none(),
+            lacks_first_name: !plan.names_first_version() && !versions.has_defaults_of_peers(),
             versions,
             links,
             fetch: VersionFetch::new(committee),
@@ -160,8 +161,9 @@ impl FetchDriver {
                 self.links.send(to, message.frame());
                 None
             }
-            VersionEffect::NameFirst(version) => {
-                let named = self.in_background(move |versions| versions.name_first(&version));
+            VersionEffect::NameFirst(version, readiness) => {
+                let named = self
+                    .in_background(move |versions| versions.adopt_defaults(&version, &readiness));
                 self.lacks_first_name = named.await.is_none();
                 Some(!self.lacks_first_name)
             }

@@ -59,7 +59,8 @@ impl Supplier {
         }
         let Wanted::Piece(name) = wanted else {
             let hash = self.versions.stored_first().ok_or(NoOffer::Lacks)?;
-            return Ok(Offer { hash, bytes: 0, readiness: Default::default() });
+            let readiness = self.versions.offered_readiness(None, &self.readiness);
+            return Ok(Offer { hash, bytes: 0, readiness });
         };
         if !(self.is_in_use)(&name.version) {
             return Err(NoOffer::Lacks);
@@ -71,7 +72,8 @@ impl Supplier {
         };
         match hashed.get_or_init(|| self.versions.open_piece(name)) {
             Ok(OpenPiece { hash, bytes, .. }) => {
-                let readiness = self.versions.offered_readiness(&name.version, &self.readiness);
+                let readiness =
+                    self.versions.offered_readiness(Some(&name.version), &self.readiness);
                 Ok(Offer { hash: *hash, bytes: *bytes, readiness })
             }
             Err(NoOffer::Lacks) => {

@@ -89,7 +89,10 @@ impl Cluster {
                 assert_eq!(VersionMessage::is_part(&frame), is_part);
                 return Some(VersionInput::Message(to, answer));
             }
-            VersionEffect::NameFirst(version) => self.first = Some(version),
+            VersionEffect::NameFirst(version, readiness) => {
+                assert_eq!(readiness.wait_ms, 9);
+                self.first = Some(version);
+            }
             VersionEffect::Write { from, bytes } => {
                 assert!(from == 0 || from == self.file.len() as u64, "parts come in order");
                 self.file.truncate(from as usize);
