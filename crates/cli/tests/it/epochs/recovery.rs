@@ -82,11 +82,8 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     let backed_up = audit_and_go_on(&user, &members.url(0));
     for folder in 0..4 {
         members.kill(folder);
-        fs::rename(
-            user.path(&format!("cluster/r{folder}/data")),
-            user.path(&format!("lost-{folder}")),
-        )
-        .unwrap();
+        let data = user.path(&format!("cluster/r{folder}/data"));
+        fs::rename(data, user.path(&format!("lost-{folder}"))).unwrap();
         members.new_member(folder + 4);
     }
 
