@@ -226,6 +226,9 @@ pub(crate) fn a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save()
         assert_eq!(instance.get(HOUR_MS, "/saved").await.unwrap(), "/save/4");
         let stopped = instance.get(HOUR_MS, "/stopped").await.unwrap();
         assert_eq!(stopped, (GENESIS.0 + HOUR_MS + 5_201).to_string());
+        let answer = instance.get(HOUR_MS, "/").await.unwrap();
+        let now: u64 = answer.rsplit(' ').next().unwrap().parse().unwrap();
+        assert!(now >= GENESIS.0 + HOUR_MS + 5_000, "those timers would fire again: {answer}");
         instance.get(HOUR_MS, "/save/60").await.unwrap();
         instance.checkpoint(24 * HOUR_MS).await.unwrap();
         assert_eq!(instance.get(24 * HOUR_MS, "/saved").await.unwrap(), "/save/60");

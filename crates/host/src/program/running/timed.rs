@@ -2,7 +2,7 @@
 
 use super::{
     Program,
-    timeline::{Pace, Timeline},
+    timeline::{Pace, STOP_TIME, Timeline},
 };
 use crate::program::{Notice, messages::GuardMessage};
 use quorate_proof::sha256;
@@ -11,9 +11,6 @@ use std::time::Duration;
 
 /// An image often listens while its other servers still start. So its timers run on for this long.
 const START_TIME: Duration = Duration::from_millis(250);
-
-/// For so long, timers run before a stop. Many programs save shortly after a write.
-const STOP_TIME: Duration = Duration::from_secs(5);
 
 /// Runs the timers that follow the start of an image, and this much longer.
 pub(super) async fn finish_start(timeline: Option<&Timeline>, wait: Duration) {

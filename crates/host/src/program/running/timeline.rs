@@ -29,6 +29,9 @@ const LOOK_PERIOD_MAX: Duration = Duration::from_millis(10);
 /// How long a guard may take to serve an order, while its program is busy.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// For so long, timers run before a stop. Many programs save shortly after a write.
+pub(super) const STOP_TIME: Duration = Duration::from_secs(5);
+
 /// How time passes while the replica waits for a program that rests.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Pace {
@@ -47,8 +50,10 @@ impl Timeline {
     pub(super) fn of(plan: &ProgramPlan) -> Self {
         let now = since_epoch().as_millis() as u64;
         let start = Duration::from_millis(plan.agreed.as_ref().map_or(now, |all| all.start_ms));
+        // Otherwise a job that was due just after a switch would run on both sides of it.
+        let lead = if plan.inherits.is_some() { STOP_TIME } else { Duration::ZERO };
         Self(Arc::new(Mutex::new(Timers {
-            time: LoggedTime { now: start + STEADY_OFFSET, of_files: start, start },
+            time: LoggedTime { now: start + lead + STEADY_OFFSET, of_files: start, start },
             guards: Vec::new(),
             settler: Settler::new(plan.notices.clone()),
         })))
