@@ -266,7 +266,8 @@ impl CometBft {
             |it: &StableCertificate| it.slot() > Slot(0) && BlockPosition::of(it).is_none();
         if stable.certificate.as_deref().is_some_and(is_end) {
             self.slot = self.slot.next();
-            let (digest, state) = (digest_of::<Batch>(None), Arc::from(self.position.to_string()));
+            let digest = digest_of::<Batch>(None);
+            let state = Arc::from(self.position.to_string());
             out.push(Effect::Commit { slot: self.slot, digest, command: None, state, own: false });
         }
     }
@@ -296,7 +297,8 @@ impl CometBft {
             return;
         }
         let known = if block.number == self.position.block { self.position.commands } else { 0 };
-        (self.open, self.judged) = (Some(OpenBlock { block, examined: known }), None);
+        self.open = Some(OpenBlock { block, examined: known });
+        self.judged = None;
         self.judge_next(out);
     }
 
@@ -305,7 +307,10 @@ impl CometBft {
     fn judge_next(&mut self, out: &mut Out) {
         let is_next = |open: &&mut OpenBlock| open.block.number == self.processed.saturating_add(1);
         let open = self.open.as_mut().filter(is_next);
-        let Some(open) = open.filter(|_| self.judged.is_none()) else { return };
+        if self.judged.is_some() {
+            return;
+        }
+        let Some(open) = open else { return };
         while let Some(command) = open.block.commands.get(open.examined) {
             let Some(command) = command else {
                 open.examined = open.examined.saturating_add(1);
@@ -319,7 +324,10 @@ impl CometBft {
             let batch = Batch { time: open.block.time, items: command.get().items.clone() };
             let batch = Arc::new(batch);
             self.judged = Some((digest, batch.clone()));
-            let (slot, view, proposal, fresh) = (self.slot.next(), self.view, Some(batch), false);
+            let slot = self.slot.next();
+            let view = self.view;
+            let proposal = Some(batch);
+            let fresh = false;
             return out.push(Effect::Judge { instance: 0, slot, view, digest, proposal, fresh });
         }
         self.processed = open.block.number;
@@ -350,7 +358,10 @@ impl CometBft {
     /// Handles the verdict on the command that the engine asked about.
     fn on_verdict(&mut self, slot: Slot, digest: Digest, verdict: Verdict, out: &mut Out) {
         let is_asked = self.judged.as_ref().is_some_and(|(asked, _)| *asked == digest);
-        let Some(open) = self.open.as_mut().filter(|_| is_asked && slot == self.slot.next()) else {
+        if !is_asked || slot != self.slot.next() {
+            return;
+        }
+        let Some(open) = self.open.as_mut() else {
             return;
         };
         let Some((_, command)) = self.judged.take() else { return };
@@ -360,7 +371,8 @@ impl CometBft {
             self.slot = slot;
             self.settled = self.settled.max(Backlog::settled_by(&command));
             self.position = BlockPosition { block: open.block.number, commands: open.examined };
-            let (state, command) = (Arc::from(self.position.to_string()), Some(command));
+            let state = Arc::from(self.position.to_string());
+            let command = Some(command);
             out.push(Effect::Commit { slot, digest, command, state, own });
         }
         if own {
@@ -379,14 +391,16 @@ impl CometBft {
 
     /// Tells the replica who the primary and the proposer are.
     fn enter(&self, out: &mut Out) {
-        let (view, primary) = (self.view, self.config.committee.primary(self.view));
+        let view = self.view;
+        let primary = self.config.committee.primary(self.view);
         out.push(Effect::Enter { view, primary, proposer: self.proposer });
         self.report_room(out);
     }
 
     /// Chooses the next other replica as the proposer.
     fn next_proposer(&mut self) {
-        let (me, last) = (self.config.me, self.proposer);
+        let me = self.config.me;
+        let last = self.proposer;
         let others = || self.config.committee.replicas().filter(|replica| *replica != me);
         let next = others().find(|replica| *replica > last).or_else(|| others().next());
         self.proposer = next.unwrap_or(me);
@@ -394,7 +408,8 @@ impl CometBft {
 
     /// Chooses this replica as the proposer if its CometBFT works, and another one otherwise.
     fn choose_proposer(&mut self, out: &mut Out) {
-        (self.proposer, self.undecided_since) = (self.config.me, None);
+        self.proposer = self.config.me;
+        self.undecided_since = None;
         if !self.is_available || self.stuck {
             self.next_proposer();
         }
@@ -405,7 +420,8 @@ impl CometBft {
         if self.is_available == is_available {
             return;
         }
-        (self.is_available, self.stuck) = (is_available, false);
+        self.is_available = is_available;
+        self.stuck = false;
         self.choose_proposer(out);
         if is_available {
             // A restarted CometBFT has lost its mempool.
@@ -437,8 +453,8 @@ impl CometBft {
             self.stuck = true;
             self.choose_proposer(out);
         }
-        for own in self.own.values_mut().filter(|_| self.is_available) {
-            if now.since(own.submitted_at) >= RESUBMIT_AFTER {
+        for own in self.own.values_mut() {
+            if self.is_available && now.since(own.submitted_at) >= RESUBMIT_AFTER {
                 own.submitted_at = now;
                 out.push(Effect::ToOrderer(ToOrderer::Order(own.batch.clone())));
             }

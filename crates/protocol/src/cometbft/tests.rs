@@ -68,7 +68,8 @@ impl Rig {
 
     /// Handles an input, and describes its effects.
     fn handle(&mut self, input: Input<CometBft>) -> String {
-        let (mut inputs, mut words) = (vec![input], Vec::new());
+        let mut inputs = vec![input];
+        let mut words = Vec::new();
         while !inputs.is_empty() {
             let mut out = Outbox::new();
             self.engine.handle(self.now.into(), inputs.remove(0), &mut out);

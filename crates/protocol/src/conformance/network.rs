@@ -408,7 +408,8 @@ impl<S: Subject> Network<S> {
             return;
         }
         if let Some(delivery) = self.subject.verify(from, message) {
-            let (signer, via) = (delivery.signer, delivery.via);
+            let signer = delivery.signer;
+            let via = delivery.via;
             if self.recorded == Some(to) {
                 self.received.push(delivery.clone());
             }
@@ -425,7 +426,8 @@ impl<S: Subject> Network<S> {
             if durable == 0 && blocked {
                 if !node.syncing {
                     node.syncing = true;
-                    let (incarnation, effects) = (node.incarnation, node.effects.len());
+                    let incarnation = node.incarnation;
+                    let effects = node.effects.len();
                     let after = Duration::from_micros(
                         self.random.below(self.conditions.sync_ms_max * 1000 + 1),
                     );
@@ -521,7 +523,8 @@ impl<S: Subject> Network<S> {
                 same.for_each(|waiting| waiting.proposed = false);
             }
             Effect::Behind { stable } => {
-                let (incarnation, after) = (node.incarnation, Duration::from_millis(50));
+                let incarnation = node.incarnation;
+                let after = Duration::from_millis(50);
                 self.after(after, Event::Installed { replica, incarnation, stable });
             }
             Effect::Accuse(accusation) => node.accusations.push(accusation),

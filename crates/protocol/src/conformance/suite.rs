@@ -57,7 +57,8 @@ pub(super) enum Output<P: Protocol> {
 pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64) {
     let network = run_with_faults(subject.clone(), seed);
     let me = subject.recorded();
-    let (behaviours, heard) = (network.outputs(), network.received());
+    let behaviours = network.outputs();
+    let heard = network.received();
     assert!(behaviours.len() > 40 && heard.len() > 40, "seed {seed}: nothing happened");
     let mut records = Vec::new();
     let mut output: BTreeMap<Vec<u8>, Digest> = BTreeMap::new();
@@ -75,7 +76,9 @@ pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64)
         restarted.handle(Input::Start { records: records.clone(), stable: Stable::genesis() });
         for Delivery { signer, via, message } in order {
             if restarted.engine.wants(*via, message.get()) {
-                let (signer, via, message) = (*signer, *via, message.clone());
+                let signer = *signer;
+                let via = *via;
+                let message = message.clone();
                 restarted.handle(Input::Message { signer, via, message });
             }
         }

@@ -159,7 +159,10 @@ impl<V: Voting> Lane<V> {
         }
         // A lane whose timeout is extended must not make the order wait that long.
         let works = self.primary == Some(self.owner) && self.large(now).is_none() && !is_late;
-        let newest = self.proposed.get(&number).filter(|_| works)?.last()?;
+        if !works {
+            return None;
+        }
+        let newest = self.proposed.get(&number)?.last()?;
         newest.is_accepted.then_some((newest.digest, Some(&newest.batch)))
     }
 
@@ -193,7 +196,8 @@ impl<V: Voting> Lane<V> {
     }
 
     fn enter(&mut self, now: Time, view: View, primary: ReplicaId) {
-        (self.view, self.primary) = (view, Some(primary));
+        self.view = view;
+        self.primary = Some(primary);
         if view > self.first_view() {
             self.changed = (view, now);
         }
@@ -222,14 +226,15 @@ impl<V: Voting> Dqbft<V> {
     pub(super) fn awaited_in(&self, message: &Message) -> Option<(u32, Header, Arc<Batch>)> {
         let pending = self.pending_verdicts.values().next()?;
         let Body::PrePrepare(PrePrepare { vote, command }) = &message.body else { return None };
-        let (instance, Header { view, slot, digest }) = (message.instance, vote.header);
+        let instance = message.instance;
+        let Header { view, slot, digest } = vote.header;
         let lane = self.lane(instance)?;
         let reference = Reference { instance, number: slot, digest };
         let is_awaited = vote.signer == lane.engine.state().primary(view)
             && V::can_verify(&lane.engine.state().config, vote)
             && references(Some(&pending.batch)).any(|(it, _)| *it == reference)
             && lane.lacks(slot, digest);
-        Some((instance, vote.header, command.clone().filter(|_| is_awaited)?))
+        if is_awaited { Some((instance, vote.header, command.clone()?)) } else { None }
     }
 
     /// Takes a proposal that a slot waits for, even if its lane ignored it because the lane holds
@@ -247,7 +252,8 @@ impl<V: Voting> Dqbft<V> {
         let Some(lane) = self.lane_mut(instance) else { return };
         if lane.lacks(slot, digest) && (next..=lane.engine.window().high()).contains(&slot) {
             lane.keep_proposal(now, header, Arc::clone(&batch));
-            let (proposal, fresh) = (Some(batch), false);
+            let proposal = Some(batch);
+            let fresh = false;
             out.push(Effect::Judge { instance, slot, view, digest, proposal, fresh });
         }
     }
@@ -261,7 +267,8 @@ impl<V: Voting> Dqbft<V> {
         out: &mut Out<V>,
     ) {
         let Some(owner) = self.state.owner(instance) else { return };
-        let (me, committed) = (self.config.me, self.committed);
+        let me = self.config.me;
+        let committed = self.committed;
         let Some(lane) = self.lanes.get_mut(owner.position()) else { return };
         match effect {
             // The record is filed under the log's slot, because `Forget` counts in those slots.
@@ -295,7 +302,8 @@ impl<V: Voting> Dqbft<V> {
                     // A lane's batch gets its time from the order.
                     Some(batch) => {
                         lane.keep_proposal(now, Header { view, slot, digest }, batch.clone());
-                        let (proposal, fresh) = (Some(batch), false);
+                        let proposal = Some(batch);
+                        let fresh = false;
                         let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
                         return out.push(judge);
                     }
@@ -312,7 +320,10 @@ impl<V: Voting> Dqbft<V> {
                 // The new leader gets the full timeout for the position that a slot waits for.
                 self.blocked.take_if(|(of, ..)| *of == owner);
             }
-            Effect::Leave { to, .. } => (lane.view, lane.primary) = (to, None),
+            Effect::Leave { to, .. } => {
+                lane.view = to;
+                lane.primary = None;
+            }
             Effect::Room(room) => {
                 if owner == me {
                     self.own_room = room;

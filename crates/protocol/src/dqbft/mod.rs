@@ -153,7 +153,8 @@ impl DqbftConfig {
     #[must_use]
     pub fn with_batches(self, items: usize, bytes: usize, external_service: bool) -> Self {
         let batches = if external_service { 1 } else { BATCHES_PER_SLOT };
-        let (items_max, bytes_max) = (items.saturating_mul(batches), bytes.saturating_mul(batches));
+        let items_max = items.saturating_mul(batches);
+        let bytes_max = bytes.saturating_mul(batches);
         Self { items_max, bytes_max, external_service, ..self }
     }
 }
@@ -261,7 +262,8 @@ impl<V: Voting> Dqbft<V> {
     /// An engine that waits for [`Input::Start`]. Each lane gets an engine like `order`.
     #[must_use]
     pub fn new(config: DqbftConfig, order: LaneEngine<V>) -> Self {
-        let (committee, view_timeout) = (config.committee, ViewTimeout::new(config.view_timeout));
+        let committee = config.committee;
+        let view_timeout = ViewTimeout::new(config.view_timeout);
         Self {
             order,
             lanes: Vec::new(),
@@ -377,7 +379,8 @@ impl<V: Voting> Dqbft<V> {
 
     /// Passes an input to an instance and handles its effects, until they cause no further input.
     fn dispatch(&mut self, at: Moment, instance: u32, input: LaneInput<V>, out: &mut Out<V>) {
-        let (mut inputs, mut next) = (VecDeque::new(), Some((instance, input)));
+        let mut inputs = VecDeque::new();
+        let mut next = Some((instance, input));
         let mut outbox = Outbox::new();
         while let Some((instance, input)) = next {
             if self.touched.last() != Some(&instance) {
@@ -409,7 +412,9 @@ impl<V: Voting> Dqbft<V> {
     fn propose(&mut self, at: Moment, instance: u32, batch: Batch, out: &mut Out<V>) {
         let noops: u64 = batch.items.iter().map(|item| padding(item.bytes())).sum();
         self.dispatch(at, instance, Input::Propose(batch), out);
-        if let Some(lane) = self.engine(instance).filter(|_| noops > 0) {
+        if let Some(lane) = self.engine(instance)
+            && noops > 0
+        {
             let through = Slot(lane.state().assigned().0.saturating_add(noops));
             self.dispatch(at, instance, Input::Fill { through }, out);
         }
@@ -527,7 +532,9 @@ impl<V: Voting> Dqbft<V> {
         for owner in self.config.committee.replicas() {
             let instance = self.state.instance(owner);
             let stable = of_lane(instance);
-            if let Some(lane) = self.lanes.get_mut(owner.position()).filter(|_| installed) {
+            if let Some(lane) = self.lanes.get_mut(owner.position())
+                && installed
+            {
                 lane.drop_through(stable.slot);
             }
             if stable.certificate.is_some() {
@@ -538,14 +545,14 @@ impl<V: Voting> Dqbft<V> {
 
     /// Tells the replica who takes its requests, and who leads the order.
     fn announce(&mut self, out: &mut Out<V>) {
-        let primary = self.primary.filter(|_| self.bootstrap_deadline.is_none());
+        let primary = if self.bootstrap_deadline.is_none() { self.primary } else { None };
         let now = primary.and_then(|primary| Some((self.view, primary, self.proposer()?)));
         let must_repropose = now.is_some() && std::mem::take(&mut self.must_repropose);
         if now == self.announced && !must_repropose {
             return;
         }
         if must_repropose || now.is_none() {
-            let proposer = self.proposer().filter(|_| !must_repropose);
+            let proposer = if must_repropose { None } else { self.proposer() };
             out.push(Effect::Leave { to: self.view, proposer });
         }
         if let Some((view, primary, proposer)) = now {

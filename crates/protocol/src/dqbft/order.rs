@@ -55,8 +55,9 @@ impl<V: Voting> Dqbft<V> {
                 }
                 // A backup votes for what an earlier view may have decided, whatever it refers to
                 // (rule `implied-references`).
-                let Some(batch) = proposal.filter(|_| fresh || seeded(Bug::ImpliedSlotJudged))
-                else {
+                let is_judged = fresh || seeded(Bug::ImpliedSlotJudged);
+                let judged = if is_judged { proposal } else { None };
+                let Some(batch) = judged else {
                     let verdict = Verdict::Accepted;
                     let input = Input::Verdict { instance, slot, view, digest, verdict };
                     return inputs.push_back((instance, input));
@@ -75,14 +76,16 @@ impl<V: Voting> Dqbft<V> {
                 self.decided.insert(slot, Decided { digest, command });
             }
             Effect::Enter { view, primary, .. } => {
-                (self.view, self.primary) = (view, Some(primary));
+                self.view = view;
+                self.primary = Some(primary);
                 self.proposed.clear();
                 self.pending_verdicts.clear();
                 // The new primary gets the full timeout, however long the view change took.
                 self.lanes.iter_mut().for_each(|lane| lane.unreferenced_since = None);
             }
             Effect::Leave { to, .. } => {
-                (self.view, self.primary) = (to, None);
+                self.view = to;
+                self.primary = None;
                 self.view_timeout.on_leave();
                 self.pending_verdicts.clear();
             }
@@ -108,7 +111,8 @@ impl<V: Voting> Dqbft<V> {
         let before = std::mem::replace(&mut self.state, lanes);
         // The replica proposes a skipped batch again.
         self.must_repropose |= skips_own_batch;
-        (self.committed, self.committed_at) = (slot, at.now);
+        self.committed = slot;
+        self.committed_at = at.now;
         self.proposed = self.proposed.split_off(&slot.next());
         self.view_timeout.on_decision();
         for (lane, position) in self.lanes.iter_mut().zip(&self.state.positions) {
@@ -135,7 +139,9 @@ impl<V: Voting> Dqbft<V> {
     /// Assembles the slot for these references (rule `next-position-only`). Returns `None` while a
     /// lane's decision is missing (rule `lane-decides`).
     pub(super) fn assemble(&self, referenced: Option<&Batch>) -> Option<AssembledSlot> {
-        let (mut lanes, mut batches, mut skips_own_batch) = (self.state.clone(), Vec::new(), false);
+        let mut lanes = self.state.clone();
+        let mut batches = Vec::new();
+        let mut skips_own_batch = false;
         // With trusted counters, no correct replica may have checked the slot's size (see `vet`).
         // Service instances cannot report on more calls than the limit.
         let is_cut =
@@ -238,7 +244,9 @@ impl<V: Voting> Dqbft<V> {
             return None;
         }
         let mut lanes = self.lanes_before(slot)?;
-        let (mut count, mut bytes, mut referenced) = (0_usize, 0_usize, Vec::new());
+        let mut count = 0_usize;
+        let mut bytes = 0_usize;
+        let mut referenced = Vec::new();
         for item in items {
             let Some((reference, view)) = reference_in(item) else { return Some(Verdict::Refused) };
             let generation = generation_of(reference.instance);
@@ -263,7 +271,8 @@ impl<V: Voting> Dqbft<V> {
             }
             // A primary can neither invent a change of the lane's view, nor hide one for long
             // (rule `lane-probation`).
-            let (probation, (changed, since)) = (lanes.probation_of(owner), lane.changed);
+            let probation = lanes.probation_of(owner);
+            let (changed, since) = lane.changed;
             let had_time =
                 pending.arrived.since(since).saturating_mul(2) > self.config.view_timeout;
             let is_late =
@@ -343,7 +352,9 @@ impl<V: Voting> Dqbft<V> {
     /// References to the next position of as many lanes as fit, starting with another lane each
     /// time. Also returns the number of requests in them.
     fn next_references(&self, now: Time, lanes: &Lanes, turn: Slot) -> (Vec<Item>, usize) {
-        let (mut items, mut count, mut bytes) = (Vec::new(), 0_usize, 0_usize);
+        let mut items = Vec::new();
+        let mut count = 0_usize;
+        let mut bytes = 0_usize;
         let n = self.lanes.len();
         let skip = usize::try_from(turn.0).unwrap_or(0).checked_rem(n).unwrap_or(0);
         for lane in self.lanes.iter().cycle().skip(skip).take(n) {

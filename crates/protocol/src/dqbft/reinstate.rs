@@ -80,7 +80,10 @@ impl<V: Voting> Dqbft<V> {
 
     pub(super) fn on_reinstate_vote(&mut self, at: Moment, vote: ReinstateVote, out: &mut Out<V>) {
         let is_new = self.is_new(&vote);
-        let Some(lane) = self.lane_mut(vote.instance).filter(|_| is_new) else { return };
+        if !is_new {
+            return;
+        }
+        let Some(lane) = self.lane_mut(vote.instance) else { return };
         lane.votes.highest.insert(vote.signer, vote);
         let owner = lane.owner;
         self.try_reinstate(at, owner, out);
@@ -89,16 +92,18 @@ impl<V: Voting> Dqbft<V> {
     /// Votes to reinstate the owner when that is due, and leaves for the owner's view once a quorum
     /// has voted.
     pub(super) fn try_reinstate(&mut self, at: Moment, owner: ReplicaId, out: &mut Out<V>) {
-        let (me, committee) = (self.config.me, self.config.committee);
+        let me = self.config.me;
+        let committee = self.config.committee;
         let is_due =
             self.lanes.get(owner.position()).is_some_and(|it| self.owner_has_returned(at.now, it));
         let Some(lane) = self.lanes.get_mut(owner.position()) else { return };
         let n = u64::try_from(committee.n()).unwrap_or(u64::MAX);
         let Some(to) = lane.view.next().0.checked_next_multiple_of(n).map(View) else { return };
-        let (instance, votes) = (self.state.instance(owner), &mut lane.votes);
+        let instance = self.state.instance(owner);
+        let votes = &mut lane.votes;
         if (is_due || votes.tally(committee, to).has_one_correct()) && !votes.has(me, to) {
-            (votes.reinstatements, votes.last) =
-                (votes.reinstatements(at.now).saturating_add(1), at.now);
+            votes.reinstatements = votes.reinstatements(at.now).saturating_add(1);
+            votes.last = at.now;
             let vote = sign(&lane.engine, to);
             votes.highest.insert(me, vote);
             votes.checks = 0;
@@ -114,7 +119,8 @@ impl<V: Voting> Dqbft<V> {
     /// Sends this replica's vote again and, while it waits for the owner's view, the others' votes
     /// too. After a restart it still waits for that view, but has no votes.
     pub(super) fn resend_reinstate_votes(&mut self, out: &mut Out<V>) {
-        let (me, committee) = (self.config.me, self.config.committee);
+        let me = self.config.me;
+        let committee = self.config.committee;
         for lane in self.lanes.iter_mut().filter(|lane| lane.has_entered_view()) {
             let checks = lane.votes.checks.wrapping_add(1);
             lane.votes.checks = checks;

@@ -80,14 +80,14 @@ impl OwnCounter {
     pub(super) fn vote_in_order<C: Command>(&mut self, state: &mut State<C>, base: &ViewSummary) {
         loop {
             let number = self.voted.max(state.window().low()).next();
-            let slot = state.slots.get(&number).filter(|_| state.window().is_open(number));
+            let slot = if state.window().is_open(number) { state.slots.get(&number) } else { None };
             let Some(slot) = slot else { return };
             if let Some(proposal) = slot.accepted(&state.noop) {
                 self.vote(state, proposal);
                 continue;
             }
             // In a view-change message, a decision replaces a proposal that never arrived.
-            let decided = slot.decided.as_ref().filter(|_| slot.proposal.is_none());
+            let decided = if slot.proposal.is_none() { slot.decided.as_ref() } else { None };
             if !decided.is_some_and(|(header, _)| (base.since..=base.view).contains(&header.view)) {
                 return;
             }

@@ -157,7 +157,9 @@ impl HistoryRules {
         let keys: Vec<Option<PublicKey>> = match known {
             Some(known) if complete && tally.is_quorum() => {
                 let replicas = self.committee.replicas();
-                replicas.map(|it| known.key(it).filter(|_| !changed.contains(&it))).collect()
+                let unchanged_key =
+                    |replica| if changed.contains(&replica) { None } else { known.key(replica) };
+                replicas.map(unchanged_key).collect()
             }
             // With all replicas present, a correct one reports whatever a quorum committed.
             _ if is_everyone => {

@@ -54,7 +54,8 @@ impl Clone for Counters {
     /// Makes a deep copy, so that two runs do not share counters.
     fn clone(&self) -> Self {
         let mut copy = Self::new(u16::try_from(self.committee.n()).unwrap());
-        (copy.permissive, copy.linear) = (self.permissive, self.linear);
+        copy.permissive = self.permissive;
+        copy.linear = self.linear;
         copy
     }
 }
@@ -222,7 +223,8 @@ fn garbage(world: &Counters, from: ReplicaId, random: &mut Random) -> Body<TestC
             _ => random.below(40),
         }
     }
-    let (view, slot) = (View(number(random)), Slot(number(random)));
+    let view = View(number(random));
+    let slot = Slot(number(random));
     let command = TestCommand(random.below(3));
     let digest = digest_of(Some(&command));
     let header = Header { view, slot, digest };
@@ -343,8 +345,8 @@ fn with_a_collector_a_batch_costs_three_messages_per_backup() {
 fn a_batch_costs_n_times_n_minus_one_messages_and_two_barriers() {
     for n in [3, 7, 19] {
         let network = one_batch(Counters::new(n));
-        let (n, count) =
-            (u64::from(n), |word| network.sent_by_kind.get(word).copied().unwrap_or(0));
+        let n = u64::from(n);
+        let count = |word| network.sent_by_kind.get(word).copied().unwrap_or(0);
         assert_eq!((count("PrePrepare"), count("Commit")), (n - 1, (n - 1) * (n - 1)));
         assert_eq!(count("PrePrepare") + count("Commit"), n * (n - 1));
         let barriers = network.nodes.iter().map(|node| node.barriers[&Slot(1)]);

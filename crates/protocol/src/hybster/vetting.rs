@@ -61,7 +61,9 @@ impl Vetting {
         state: &mut State<C>,
         commands: BTreeSet<(Slot, Digest)>,
     ) {
-        let (instance, view, noop) = (state.config.instance, state.view(), state.noop);
+        let instance = state.config.instance;
+        let view = state.view();
+        let noop = state.noop;
         for &(slot, digest) in &commands {
             if !state.has_command(slot, &digest) {
                 state.fetch(slot, digest);

@@ -202,7 +202,9 @@ impl Views {
 
     /// Stores a view-change message. Returns `false` if its signer's stored one is as new.
     fn keep(&mut self, message: Arc<HybsterViewChange>) -> bool {
-        let (signer, view, is_complete) = (message.signer, message.view, message.is_complete());
+        let signer = message.signer;
+        let view = message.view;
+        let is_complete = message.is_complete();
         self.view_changes.insert(signer, view, Received { message, is_complete })
     }
 
@@ -233,7 +235,8 @@ impl Views {
                 continue;
             }
             let Stable { slot, certificate } = stable.clone();
-            (message.stable, message.certificate) = (slot, certificate);
+            message.stable = slot;
+            message.certificate = certificate;
             message.entries = base.map(|base| entries(state, slot, base)).unwrap_or_default();
             let listed = message.entries.iter().filter(|it| it.header.slot <= certified).count();
             if u64::try_from(listed) == Ok(certified.0.saturating_sub(slot.0)) {
@@ -286,7 +289,8 @@ impl Views {
     /// happens once per view, and they go only to the next primary and to the replicas that have
     /// not left.
     pub(super) fn forward_view_changes<C: Command>(&mut self, state: &mut State<C>) {
-        let (view, committee) = (state.view(), state.config.committee);
+        let view = state.view();
+        let committee = state.config.committee;
         if state.is_active()
             || !state.progress.has_waited_part(state.now, 3)
             || self.checked_new_view.is_some()
@@ -312,7 +316,9 @@ impl Views {
         if !state.is_next_primary() || self.checked_new_view.is_some() {
             return None;
         }
-        let (rules, view, committee) = (rules(state), state.view(), state.config.committee);
+        let rules = rules(state);
+        let view = state.view();
+        let committee = state.config.committee;
         let all: Vec<_> = self.view_changes.exactly(view).map(|it| it.message.clone()).collect();
         let stable = all.iter().map(|it| it.stable).max().unwrap_or_default();
         let unchecked = |it: &Arc<HybsterViewChange>| self.vetting.unchecked(state, it, stable);
@@ -391,7 +397,9 @@ impl Views {
     /// disk. So at least one correct replica holds them.
     pub(super) fn acknowledge<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
         let (CheckedNewView { summary, .. }, message) = self.checked_new_view.clone()?;
-        let (me, view, digest) = (state.config.me, summary.view, summary.digest());
+        let me = state.config.me;
+        let view = summary.view;
+        let digest = summary.digest();
         let has_sent = self.acks.get(&me).is_some_and(|ack| ack.view >= view);
         // A replica acknowledges one summary per view. After a restart it repeats that one.
         let acked_other =
@@ -479,7 +487,8 @@ impl Views {
         state: &mut State<C>,
         base: Arc<Established>,
     ) -> Option<Step> {
-        let (me, view) = (state.config.me, base.summary.view);
+        let me = state.config.me;
+        let view = base.summary.view;
         let is_complete = self.view_changes.of(me).is_some_and(|own| own.is_complete);
         let is_useful = !state.is_active() && !is_complete && self.base_view() < Some(view);
         if !is_useful || base.summary.key(me) != Some(self.trusted.key) {
@@ -501,7 +510,9 @@ impl Views {
         self.counter.enter_view();
         self.vetting = Vetting::default();
         self.pending_keys.retain(|it| it.view > view);
-        (self.own, self.checked_new_view, self.tried_new_keys) = (None, None, false);
+        self.own = None;
+        self.checked_new_view = None;
+        self.tried_new_keys = false;
         self.view_changes.drop_through(view);
         self.acks.retain(|_, ack| ack.view > view);
         self.base = Some(Arc::clone(&base));
@@ -526,7 +537,7 @@ impl Views {
         let me = state.config.me;
         let theirs = self.view_changes.of(peer).filter(|it| it.message.view == peer_view);
         let their_base = theirs.and_then(|it| Some(it.message.base.as_ref()?.summary.view));
-        let base = self.base.clone().filter(|_| self.base_view() > their_base);
+        let base = if self.base_view() > their_base { self.base.clone() } else { None };
         let new_view = self.checked_new_view.as_ref().map(|(_, it)| Arc::clone(it));
         let ack = self.acks.get(&me).filter(|ack| ack.view == state.view());
         let bodies = [
@@ -558,7 +569,8 @@ impl Views {
                 }
             }
             Record::Acked(view, digest, keys) if self.acked.is_none_or(|it| it.0 < view) => {
-                (self.acked, self.pending_keys) = (Some((view, digest)), keys);
+                self.acked = Some((view, digest));
+                self.pending_keys = keys;
             }
             Record::AckedV1(view, digest, _) => {
                 self.read::<C>(config, Record::Acked(view, digest, Vec::new()));
@@ -611,7 +623,9 @@ impl Views {
     /// the very first start, the replica leaves for the view in which all agree on the keys.
     pub(super) fn resume<C: Command>(&mut self, state: &mut State<C>) {
         let OrderingConfig { me, committee, instance, .. } = state.config;
-        if let Some(base) = self.base_view().filter(|_| self.may_vote(me)) {
+        if let Some(base) = self.base_view()
+            && self.may_vote(me)
+        {
             self.counter.begin(state, base);
             let voted = state.slots.values().filter_map(|slot| slot.prepared.as_ref());
             let headers: Vec<_> = voted.map(|it| it.header).filter(|it| it.view == base).collect();

@@ -76,7 +76,8 @@ impl CounterVoting {
         request: &CertifyRequest,
         answer: Result<CounterCertificate, CounterError>,
     ) -> Option<Step> {
-        let (is_move, view) = (request.operation == CounterOperation::Continuing, request.new.view);
+        let is_move = request.operation == CounterOperation::Continuing;
+        let view = request.new.view;
         match answer {
             // Such a move only leads up to the next vote. After a restart it may be refused.
             _ if is_move && Some(view) <= self.views.base_view() => None,
@@ -99,7 +100,9 @@ impl CounterVoting {
         at: CounterValue,
         signature: Signature,
     ) -> Option<Step> {
-        let (me, leads, is_current) = (state.config.me, state.leads(), state.is_current(at.view));
+        let me = state.config.me;
+        let leads = state.leads();
+        let is_current = state.is_current(at.view);
         let slot = state.slots.get_mut(&at.slot)?;
         let prepared = slot.prepared.as_mut().filter(|it| it.header.view == at.view)?;
         if prepared.proposal.signer == me {
@@ -109,12 +112,15 @@ impl CounterVoting {
             return None;
         }
         let vote = Vote { header: prepared.header, signer: me, signature };
-        if let Some(proposal) = slot.proposal.as_mut().filter(|_| leads) {
+        if let Some(proposal) = slot.proposal.as_mut()
+            && leads
+        {
             proposal.vote.signature = signature;
         }
         slot.sent_at = state.now;
         slot.votes.commits.count(&vote);
-        let (to, body) = match (slot.preprepare(&state.noop).filter(|_| leads), self.route) {
+        let proposal = if leads { slot.preprepare(&state.noop) } else { None };
+        let (to, body) = match (proposal, self.route) {
             (Some(proposal), _) => (To::All, Body::PrePrepare(proposal)),
             (None, VoteRoute::Collector) => (To::One(state.primary(at.view)), Body::Commit(vote)),
             (None, VoteRoute::All) => (To::All, Body::Commit(vote)),
@@ -366,8 +372,8 @@ impl Voting for CounterVoting {
         }
         let is_in_order = !has_voted || !state.is_active() || number <= self.views.counter.voted();
         assert!(is_in_order, "own vote in slot {number} was not requested from the counter");
-        let (votes, quorum) =
-            (slot.decided.as_ref().map(|it| it.1.len()), state.config.committee.quorum());
+        let votes = slot.decided.as_ref().map(|it| it.1.len());
+        let quorum = state.config.committee.quorum();
         assert!(votes.is_none_or(|it| it >= quorum), "slot {number} is decided by too few");
     }
 }

@@ -67,7 +67,8 @@ impl Ballots {
 
     /// Whether this is the signer's first vote, or conflicts with its first.
     pub(crate) fn is_new(&self, vote: &Vote) -> bool {
-        let known = self.first(vote.signer).filter(|_| !seeded(Bug::DuplicateSignerCounted));
+        let known =
+            if seeded(Bug::DuplicateSignerCounted) { None } else { self.first(vote.signer) };
         known.is_none_or(|(known, _)| known != vote.header.digest)
     }
 

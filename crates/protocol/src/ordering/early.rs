@@ -37,7 +37,8 @@ impl<C: Clone> EarlyVotes<C> {
         }
         let (of, kept) = self.by_signer.entry(signer).or_insert_with(|| (view, Vec::new()));
         if *of != view {
-            (*of, *kept) = (view, Vec::new());
+            *of = view;
+            *kept = Vec::new();
         }
         if !matches!(body, Body::PrePrepare(_)) || proposals_in(kept) < PROPOSALS_MAX {
             kept.push(body);

@@ -39,7 +39,8 @@ impl Copies {
         let pause = if *count == 0 { first } else { later };
         let is_due = now.since(*since) >= pause.saturating_mul(1 << COPY_DOUBLINGS_MAX.min(*count));
         if is_due {
-            (*since, *count) = (now, count.saturating_add(1));
+            *since = now;
+            *count = count.saturating_add(1);
         }
         is_due
     }
@@ -92,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_large_batch_is_copied_after_a_pause_that_doubles() {
-        let (mut copies, pause) = (Copies::default(), [Duration::from_nanos(1); 2]);
+        let mut copies = Copies::default();
+        let pause = [Duration::from_nanos(1); 2];
         let sent = (0..32)
             .filter(|now| copies.is_due(Time(*now), (Slot(5), Carrier::Payload), Slot(5), pause));
         assert_eq!(Vec::from_iter(sent), [1, 3, 7, 15, 23, 31]);

@@ -16,7 +16,8 @@ pub(super) fn read<C: Command, V: Voting>(
     state: &mut OrderingState<C, V>,
     records: Vec<Record<C>>,
 ) -> (Vec<Vote>, Vec<Record<C>>) {
-    let (mut proposals, mut others) = (Vec::new(), Vec::new());
+    let mut proposals = Vec::new();
+    let mut others = Vec::new();
     for record in records {
         match record {
             Record::Proposal(PrePrepare { vote, command }) => {
@@ -60,10 +61,12 @@ pub(super) fn read<C: Command, V: Voting>(
 
 /// Asks the replica to judge again each uncommitted proposal that it had accepted.
 pub(super) fn judge_again<C: Command, V: Voting>(state: &mut OrderingState<C, V>) {
-    let (instance, view) = (state.config.instance, state.view);
+    let instance = state.config.instance;
+    let view = state.view;
     for (&slot, known) in state.slots.range(state.window.committed().next()..) {
         let Some(PrePrepare { vote, command }) = known.accepted(&state.noop) else { continue };
-        let (digest, fresh) = (vote.header.digest, !state.implied.contains_key(&slot));
+        let digest = vote.header.digest;
+        let fresh = !state.implied.contains_key(&slot);
         state.out.push(Effect::Judge { instance, slot, view, digest, proposal: command, fresh });
     }
 }

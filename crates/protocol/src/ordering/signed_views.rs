@@ -71,7 +71,8 @@ impl SignedViews {
         state: &mut OrderingState<C, V>,
         message: ViewChange,
     ) -> bool {
-        let (signer, view) = (message.signer, message.view);
+        let signer = message.signer;
+        let view = message.view;
         if !phases.is_valid_view_change(&state.config, &message) {
             state.accuse_malformed(signer);
             return false;
@@ -112,8 +113,8 @@ impl SignedViews {
         if !state.is_next_primary() {
             return None;
         }
-        let (OrderingConfig { me, committee, instance, domain, .. }, view) =
-            (&state.config, state.view());
+        let OrderingConfig { me, committee, instance, domain, .. } = &state.config;
+        let view = state.view();
         let completes_quorum = |messages: &[&ViewChange]| {
             let mut signers = Tally::new(*committee);
             messages.iter().position(|it| {
@@ -198,7 +199,8 @@ impl SignedViews {
         state: &mut OrderingState<C, V>,
         records: Vec<Record<C>>,
     ) -> Option<ViewStart> {
-        let (mut new_view, mut view_change) = (None::<NewView>, None::<ViewChange>);
+        let mut new_view = None::<NewView>;
+        let mut view_change = None::<ViewChange>;
         for record in records {
             match record {
                 Record::NewView(it) if new_view.as_ref().is_none_or(|old| old.view < it.view) => {

@@ -180,7 +180,7 @@ impl<C: Clone, S: SlotVotes> SlotState<C, S> {
         let payload = |it: &KnownPayload<C>| {
             Record::Payload(Payload { slot, command: Arc::clone(&it.command), digest: it.digest })
         };
-        let decided = self.decided.clone().filter(|_| self.decided_is_recorded);
+        let decided = if self.decided_is_recorded { self.decided.clone() } else { None };
         others
             .map(payload)
             .chain(proposal.map(Record::Proposal))
@@ -194,7 +194,7 @@ impl<C: Clone, S: SlotVotes> SlotState<C, S> {
         let Proposal { vote, judgement } = self.proposal?;
         let unsent = matches!(judgement, Judgement::Waiting | Judgement::Asked)
             || vote.signature == UNSIGNED && !self.is_prepared_in(vote.header.view);
-        self.payload(&vote.header.digest).filter(|_| unsent)
+        if unsent { self.payload(&vote.header.digest) } else { None }
     }
 
     /// The decision with its command, once the slot has both.

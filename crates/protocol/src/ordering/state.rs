@@ -192,7 +192,8 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
 
     /// Asks peers for the command with this digest, unless this replica has just asked.
     pub(crate) fn fetch(&mut self, slot: Slot, digest: Digest) {
-        let (now, resend_after) = (self.now, self.config.resend_after());
+        let now = self.now;
+        let resend_after = self.config.resend_after();
         let fetched = &mut self.slot(slot).fetched;
         fetched.retain(|(_, at)| now.since(*at) < resend_after);
         if fetched.iter().any(|(asked, _)| *asked == digest) {
@@ -244,7 +245,8 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
         let Header { slot, digest, .. } = proposal.vote.header;
         // This record holds the payload, even if an earlier record does too.
         let _ = self.slot(slot).record_payload(digest);
-        let (slot, record) = (Some(slot), Record::Proposal(proposal));
+        let slot = Some(slot);
+        let record = Record::Proposal(proposal);
         self.out.push(match seeded(Bug::PrepareBeforeFsync) {
             true => Effect::Note { slot, record },
             false => Effect::Persist { slot, record },
@@ -255,7 +257,8 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
     pub(crate) fn persist_prepared(&mut self, prepared: Prepared) {
         let slot = prepared.header.slot;
         self.slot(slot).prepared = Some(prepared.clone());
-        let (slot, record) = (Some(slot), Record::Prepared(prepared));
+        let slot = Some(slot);
+        let record = Record::Prepared(prepared);
         self.out.push(match seeded(Bug::CommitBeforeFsync) {
             true => Effect::Note { slot, record },
             false => Effect::Persist { slot, record },
@@ -313,23 +316,28 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
         self.fill = Slot(0);
         self.implied.clear();
         self.slots.values_mut().for_each(|slot| slot.leave_view(self.config.committee));
-        (self.view, self.active) = (to, false);
+        self.view = to;
+        self.active = false;
     }
 
     /// Enters the view that this replica waits for. The voting then returns `Step::Enter`.
     pub(crate) fn enter_view(&mut self, may_vote: bool) {
-        (self.active, self.may_vote) = (true, may_vote);
+        self.active = true;
+        self.may_vote = may_vote;
         self.progress.enter_view();
     }
 
     /// Sets the view after a restart.
     pub(crate) fn restore_view(&mut self, view: View, active: bool, may_vote: bool) {
-        (self.view, self.active, self.may_vote) = (view, active, may_vote);
+        self.view = view;
+        self.active = active;
+        self.may_vote = may_vote;
     }
 
     /// Restores an accepted proposal of the current view after a restart.
     pub(crate) fn restore_proposal(&mut self, vote: Vote) {
-        let (me, slot) = (self.config.me, vote.header.slot);
+        let me = self.config.me;
+        let slot = vote.header.slot;
         if vote.signer == me {
             self.assigned = self.assigned.max(slot);
         }
@@ -357,7 +365,8 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
     /// has rolled the records back.
     pub(crate) fn halt_rolled_back(&mut self) {
         self.started = false;
-        let (replica, evidence) = (self.config.me, Vec::new());
+        let replica = self.config.me;
+        let evidence = Vec::new();
         self.out.push(Effect::Accuse(Accusation { replica, charge: "forgot-own-vote", evidence }));
     }
 }

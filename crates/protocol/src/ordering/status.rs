@@ -43,7 +43,8 @@ impl StatusExchange {
     /// Sends a status, and asks for decisions or for a state transfer if this replica lags.
     pub(super) fn on_timer<C: Command, V: Voting>(&mut self, state: &mut OrderingState<C, V>) {
         state.round = state.round.wrapping_add(1);
-        (self.armed, self.pull) = (None, None);
+        self.armed = None;
+        self.pull = None;
         broadcast(state);
         if lags(state) {
             // Peers take turns, so one that lies about its position cannot block this replica.
@@ -142,6 +143,6 @@ fn misses_decisions<C: Command, V: Voting>(state: &OrderingState<C, V>, peer: Re
     let after = V::loss_after(&state.config, peer);
     let is_remote = state.config.committee.are_apart(state.config.me, peer);
     let is_active_lane = state.config.instance != 0 && state.active;
-    let waited = state.progress.waited(state.now).filter(|_| is_active_lane || is_remote);
+    let waited = if is_active_lane || is_remote { state.progress.waited(state.now) } else { None };
     state.progress.has_stalled_for(state.now, after) && waited.is_none_or(|it| it >= after)
 }

@@ -91,10 +91,13 @@ impl ThreePhase {
         state: &mut OrderingState<C, V>,
         number: Slot,
     ) -> bool {
-        let (noop, view, now) = (state.noop, state.view, state.now);
+        let noop = state.noop;
+        let view = state.view;
+        let now = state.now;
         let is_open = state.window.is_open(number);
         let slot = state.slot(number);
-        let proposal = slot.preprepare(&noop).filter(|_| is_open && !slot.is_decided_in(view));
+        let proposal =
+            if is_open && !slot.is_decided_in(view) { slot.preprepare(&noop) } else { None };
         let Some(proposal) = proposal else { return false };
         slot.sent_at = now;
         let header = proposal.vote.header;
@@ -155,7 +158,8 @@ impl ThreePhase {
         number: Slot,
     ) -> Option<Prepared> {
         let vote = proposal_to_commit(state, number)?;
-        let (header, prepares) = (vote.header, &state.slots.get(&number)?.votes.prepares);
+        let header = vote.header;
+        let prepares = &state.slots.get(&number)?.votes.prepares;
         if !prepares.passes(&header.digest, |it| (self.prepare_quorum)(state.view, it)) {
             return None;
         }
@@ -207,7 +211,8 @@ impl ThreePhase {
         state: &OrderingState<C, V>,
         slot: Slot,
     ) -> Option<Step> {
-        let (view, commits) = (state.view, &state.slots.get(&slot)?.votes.commits);
+        let view = state.view;
+        let commits = &state.slots.get(&slot)?.votes.commits;
         let digest = commits.find(|it| (self.commit_quorum)(view, it))?;
         Some(Step::Decided(Header { view, slot, digest }, commits.of(digest).collect()))
     }
@@ -224,7 +229,8 @@ impl ThreePhase {
 
     /// Whether a certificate has the primary's proposal and enough votes of distinct backups.
     pub(crate) fn proves_prepared(&self, committee: Committee, prepared: &Prepared) -> bool {
-        let (view, votes) = (prepared.header.view, [&prepared.proposal].into_iter());
+        let view = prepared.header.view;
+        let votes = [&prepared.proposal].into_iter();
         let signers = distinct_signers(committee, votes.chain(&prepared.prepares));
         prepared.proposal.signer == committee.primary(view)
             && signers.is_some_and(|it| (self.prepare_quorum)(view, &it))
@@ -271,7 +277,10 @@ pub(crate) fn proposal_to_commit<C: Command, V: Voting>(
     state: &OrderingState<C, V>,
     number: Slot,
 ) -> Option<Vote> {
-    let slot = state.slots.get(&number).filter(|_| state.active && state.window.is_open(number))?;
+    if !state.active || !state.window.is_open(number) {
+        return None;
+    }
+    let slot = state.slots.get(&number)?;
     let proposal = slot.proposal.filter(|it| it.judgement == Judgement::Accepted)?;
     (!slot.is_decided_in(state.view) && !slot.is_prepared_in(state.view)).then_some(proposal.vote)
 }
@@ -293,7 +302,8 @@ pub(crate) fn store_prepared<C: Command, V: Voting<Votes = PhaseVotes>>(
     prepared: &Prepared,
     command: Option<Arc<C>>,
 ) -> Option<Step> {
-    let (header, slot) = (prepared.header, state.slot(prepared.header.slot));
+    let header = prepared.header;
+    let slot = state.slot(prepared.header.slot);
     for ballot in prepared.prepares.iter().chain([&prepared.proposal]) {
         slot.votes.prepares.count(&ballot.vote(header));
     }
@@ -326,7 +336,9 @@ pub(crate) fn check_own_votes<C: Command, V: Voting>(
     slot: &SlotState<C, PhaseVotes>,
 ) {
     let me = state.config.me;
-    if let Some(digest) = slot.votes.prepares.digest_of(me).filter(|_| !state.leads()) {
+    if let Some(digest) = slot.votes.prepares.digest_of(me)
+        && !state.leads()
+    {
         let is_accepted = slot.accepted_digest() == Some(digest);
         assert!(is_accepted, "own Prepare in slot {number} without an accepted proposal");
     }
@@ -343,7 +355,8 @@ pub(crate) fn contradiction<C: Command>(
     key: &quorate_crypto::VoteSigner,
     message: &Message<C>,
 ) -> Option<Message<C>> {
-    let (noop, instance) = (crate::wire::digest_of::<C>(None), config.instance);
+    let noop = crate::wire::digest_of::<C>(None);
+    let instance = config.instance;
     let other = |phase, vote: &Vote| {
         let digest = if vote.header.digest == noop { Digest([0xee; 32]) } else { noop };
         Vote::sign(
@@ -397,7 +410,8 @@ pub(crate) fn own_votes<C: Command, V: Voting<Votes = PhaseVotes>>(
 ) -> Vec<Body<C>> {
     let Some(slot) = state.slots.get(&number) else { return Vec::new() };
     let own = |ballots: &Ballots| ballots.vote_of(state.config.me, state.view, number);
-    let prepare = own(&slot.votes.prepares).filter(|_| stage < Stage::Prepared && !state.leads());
+    let prepare =
+        if stage < Stage::Prepared && !state.leads() { own(&slot.votes.prepares) } else { None };
     let commit = own(&slot.votes.commits);
     prepare.map(Body::Prepare).into_iter().chain(commit.map(Body::Commit)).collect()
 }

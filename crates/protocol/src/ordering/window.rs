@@ -184,7 +184,8 @@ impl Window {
         if !self.has_installed && self.reached() < self.forgot_at.saturating_add(step) {
             return None;
         }
-        (self.forgot_at, self.has_installed) = (self.reached(), false);
+        self.forgot_at = self.reached();
+        self.has_installed = false;
         Some(self.lowest_kept())
     }
 }
@@ -271,7 +272,8 @@ mod tests {
     #[test]
     fn no_vote_is_more_than_one_and_a_half_windows_above_the_synced_log() {
         for (size, stride) in (1..=9).flat_map(|size| (1..=size).map(move |it| (size, it))) {
-            let (mut window, mut synced) = (Window::new(size), 0);
+            let mut window = Window::new(size);
+            let mut synced = 0;
             for slot in (1..=4 * size).map(|it| it * stride) {
                 window.raise_committed(Slot(slot));
                 window.learn(stable(slot));

@@ -38,7 +38,8 @@ pub(super) const LINEAR_PHASES: ThreePhase = ThreePhase {
 };
 
 pub(super) fn wants_prepares<C: Command>(state: &State<C>, prepared: &Prepared) -> bool {
-    let (view, number) = (prepared.header.view, prepared.header.slot);
+    let view = prepared.header.view;
+    let number = prepared.header.slot;
     let is_new = state.slots.get(&number).is_none_or(|slot| {
         slot.votes.collected.is_none() && !slot.is_prepared_in(view) && !slot.is_decided_in(view)
     });

@@ -228,7 +228,8 @@ fn garbage(cluster: &MacCluster, from: ReplicaId, random: &mut Random) -> Messag
         digest_of(Some(&command))
     };
     let payload = (digest == digest_of(Some(&command))).then(|| Arc::new(command.clone()));
-    let (view, slot) = (number(random), number(random));
+    let view = number(random);
+    let slot = number(random);
     let vote = |phase| cluster.vote(from.0, phase, view, slot, digest);
     let signature = Signature([0; 64]);
     let ballots = vec![Ballot { signer: from, signature: vote(Phase::Commit).signature }; 3];
@@ -240,7 +241,8 @@ fn garbage(cluster: &MacCluster, from: ReplicaId, random: &mut Random) -> Messag
         3 => Body::Decided(Decided { header, command: payload, commits: ballots }),
         4 | 5 => {
             let stable = Slot(0);
-            let (view, signer) = (View(view), from);
+            let view = View(view);
+            let signer = from;
             let mut view_change = ViewChange {
                 view,
                 stable,

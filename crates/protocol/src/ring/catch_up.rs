@@ -62,7 +62,8 @@ fn upcoming<C: Command>(member: &Member<C>) -> impl Iterator<Item = Slot> {
 
 /// Asks for a state transfer if the peers no longer keep what this member needs.
 pub(super) fn request_state_if_behind<C: Command>(member: &Member<C>, out: &mut Out<C>) {
-    let (window, known) = (&member.window, member.window.known());
+    let window = &member.window;
+    let known = member.window.known();
     if window.needs_state_transfer(window.committed(), known.slot) {
         out.push(Effect::Behind { stable: known.clone() });
     }
@@ -96,13 +97,17 @@ impl CatchUp {
         let is_due = |it: &&mut Stall| member.now.since(it.tried_at) >= member.wait_time();
         let Some(stall) = self.stall.as_mut().filter(is_due) else { return };
         self.turn = self.turn.wrapping_add(usize::from(stall.attempts > 0));
-        (stall.tried_at, stall.attempts) = (member.now, stall.attempts.saturating_add(1));
+        stall.tried_at = member.now;
+        stall.attempts = stall.attempts.saturating_add(1);
         let peers: Vec<_> = member.after(member.config.me).collect();
         let peer = self.turn.checked_rem(peers.len()).and_then(|it| peers.get(it));
         for slot in upcoming(member) {
             if let Some(digest) = member.order.digest(slot).filter(|it| member.lacks(slot, *it)) {
                 let asks_all = stall.attempts > SINGLE_FETCHES && slot == stall.committed.next();
-                let to = peer.filter(|_| !asks_all).map_or(To::All, |it| To::One(*it));
+                let to = match peer {
+                    Some(peer) if !asks_all => To::One(*peer),
+                    _ => To::All,
+                };
                 send(to, Body::Fetch(Fetch { slot, digest }), out);
             }
         }
@@ -182,10 +187,10 @@ fn news_for<C: Command>(member: &Member<C>, theirs: &Status) -> impl Iterator<It
     let decided = theirs.stages.iter().take_while(|it| **it == Stage::Decided).count();
     let known = Slot(theirs.committed.0.saturating_add(decided as u64));
     let lags = theirs.active.then_some(theirs.view) < order.term() || known < order.height();
-    let newest = order.newest_proof().filter(|_| lags);
+    let newest = if lags { order.newest_proof() } else { None };
     // The newest record names only one window of blocks.
     let reach = Slot(known.0.saturating_add(window.size()));
-    let older = order.proof_up_to(reach).filter(|_| reach < order.height());
+    let older = if reach < order.height() { order.proof_up_to(reach) } else { None };
     let stable = window.known().certificate.clone().filter(|it| theirs.stable < it.slot());
     stable
         .map(Body::Stable)

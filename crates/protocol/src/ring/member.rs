@@ -30,7 +30,9 @@ pub(super) fn send<C: Command>(to: To, body: Body<C>, out: &mut Out<C>) {
 
 impl<C: Command> Member<C> {
     pub(super) fn new(config: OrderingConfig, key: VoteSigner) -> Self {
-        let (window, order, blocks) = (Window::new(config.window), Order::default(), Blocks::new());
+        let window = Window::new(config.window);
+        let order = Order::default();
+        let blocks = Blocks::new();
         Self { config, key, now: Time::default(), window, order, blocks, heard_at: Vec::new() }
     }
 
@@ -125,7 +127,7 @@ impl<C: Command> Member<C> {
     pub(super) fn forget_if_due(&mut self, out: &mut Out<C>) {
         if let Some(below) = self.window.forget() {
             let stable = self.window.known().certificate.clone().map(Record::Stable);
-            let newest = self.order.newest_proof().filter(|_| self.order.height() < below);
+            let newest = if self.order.height() < below { self.order.newest_proof() } else { None };
             let records = stable.into_iter().chain(newest.map(Record::GroupRecord));
             let persist = || records.clone().map(|record| Effect::Persist { slot: None, record });
             out.extend(persist().chain([Effect::Forget { below }]).chain(persist()));
@@ -158,7 +160,8 @@ impl<C: Command> Member<C> {
         self.window.raise_committed(stable.slot);
         self.window.learn(stable);
         self.window.settle();
-        let (mut blocks, mut open) = (Vec::new(), Vec::new());
+        let mut blocks = Vec::new();
+        let mut open = Vec::new();
         for record in records {
             match record {
                 Record::GroupRecord(proof) => {
@@ -186,7 +189,8 @@ impl<C: Command> Member<C> {
         }
         self.window.settle();
         self.prune();
-        let (term, height) = (self.order.term(), self.order.height());
+        let term = self.order.term();
+        let height = self.order.height();
         open.retain(|it| Some(it.header.view) == term && it.header.slot > height);
         open
     }

@@ -224,7 +224,8 @@ impl<C: Command> Ring<C> {
             return;
         }
         self.requests.on_news();
-        let (leader, begins_term) = (record.leader, Some(record.term) > order.term());
+        let leader = record.leader;
+        let begins_term = Some(record.term) > order.term();
         if has_asked || begins_term && leader == config.me {
             send(To::All, Body::GroupRecord(Arc::clone(&proof)), out);
         }

@@ -70,7 +70,8 @@ impl Order {
     /// Drops the older records that name no block in the window.
     pub(super) fn prune(&mut self, window: &Window) {
         let highest = Slot(window.highest_kept().0.saturating_add(window.size()));
-        let (kept, newest) = (window.lowest_kept()..=highest, self.height());
+        let kept = window.lowest_kept()..=highest;
+        let newest = self.height();
         self.by_height.retain(|height, _| *height == newest || kept.contains(height));
     }
 }

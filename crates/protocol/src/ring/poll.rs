@@ -29,7 +29,8 @@ pub(super) struct Poll {
 
 impl Poll {
     pub(super) fn new(proposal: Vote) -> Self {
-        let (step, votes) = (Step::NoBlock, BTreeMap::new());
+        let step = Step::NoBlock;
+        let votes = BTreeMap::new();
         Self { proposal, step, votes, is_here: false, has_left: false }
     }
 
@@ -86,7 +87,8 @@ impl Poll {
         if !self.is_here || self.step != Step::Voted || self.is_complete(quorum) {
             return None;
         }
-        (self.is_here, self.has_left) = (false, true);
+        self.is_here = false;
+        self.has_left = true;
         Some(self.ballots())
     }
 

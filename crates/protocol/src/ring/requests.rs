@@ -63,7 +63,9 @@ impl Requests {
         if std::mem::take(&mut self.has_suspected) || self.waits_since.is_some() {
             self.timeout.on_leave();
         }
-        (self.waits_since, self.posted, self.complains) = (None, Slot(0), false);
+        self.waits_since = None;
+        self.posted = Slot(0);
+        self.complains = false;
     }
 
     /// Whether a timer must run.
@@ -88,11 +90,11 @@ impl Requests {
     /// Sends the complaint that the record lacks, or else reads the record.
     pub(super) fn ask<C: Command>(&mut self, member: &Member<C>, out: &mut Out<C>) {
         let Member { config, key, order, .. } = member;
-        let request = match order.term().filter(|_| self.owes_complaint(member)) {
-            Some(term) => {
+        let request = match order.term() {
+            Some(term) if self.owes_complaint(member) => {
                 RingRequest::Complaint(Complaint::sign(term, config.me, key, &config.domain))
             }
-            None => RingRequest::Read,
+            _ => RingRequest::Read,
         };
         self.asked_at = member.now;
         out.push(Effect::ToOrderer(ToOrderer::Ring(request)));
@@ -105,7 +107,8 @@ impl Requests {
             && let polls = term.complete(member)
             && let Some(last) = polls.last()
         {
-            (self.posted, self.asked_at) = (last.header.slot, member.now);
+            self.posted = last.header.slot;
+            self.asked_at = member.now;
             out.push(Effect::ToOrderer(ToOrderer::Ring(RingRequest::Polls(polls))));
         }
         if term.is_leader_faulty() && !self.complains {
@@ -121,7 +124,9 @@ impl Requests {
 
     /// Repeats and escalates. Returns whether the members should send their votes and blocks again.
     pub(super) fn on_tick<C: Command>(&mut self, member: &Member<C>, out: &mut Out<C>) -> bool {
-        let (now, wait_time, extra) = (member.now, member.wait_time(), member.transfer_time());
+        let now = member.now;
+        let wait_time = member.wait_time();
+        let extra = member.transfer_time();
         let waited = |since: Time| now.since(since).saturating_sub(extra);
         let total = self.waits_since.map_or(Duration::ZERO, waited);
         let has_news = self.posted > member.order.height() || self.owes_complaint(member);

@@ -49,7 +49,8 @@ impl Term {
 
     /// Returns the polls that were completed here and can be ordered next.
     pub(super) fn complete<C: Command>(&self, member: &Member<C>) -> Vec<Prepared> {
-        let (first, quorum) = (member.order.height().next(), member.config.committee.quorum());
+        let first = member.order.height().next();
+        let quorum = member.config.committee.quorum();
         let slots = (first.0..first.0.saturating_add(member.window.size())).map(Slot);
         let polls = slots.map_while(|it| self.polls.get(&it).filter(|it| it.is_complete(quorum)));
         polls.map(Poll::ballots).collect()
@@ -96,8 +97,9 @@ impl Term {
     /// Returns the heights at which this member may propose now.
     pub(super) fn free<C: Command>(&self, member: &Member<C>) -> impl Iterator<Item = Slot> {
         let record = member.order.newest().filter(|it| it.height >= member.window.low());
-        let led = record.filter(|_| member.leads()).into_iter();
-        let slots = led.flat_map(|it| it.height.next().0..=it.term_end.min(member.high()).0);
+        let led = if member.leads() { record } else { None };
+        let slots =
+            led.into_iter().flat_map(|it| it.height.next().0..=it.term_end.min(member.high()).0);
         slots.map(Slot).filter(|it| !self.polls.contains_key(it))
     }
 
@@ -124,8 +126,8 @@ impl Term {
         slot: Slot,
         command: Option<Arc<C>>,
     ) {
-        let (view, digest) =
-            (member.order.term().unwrap_or_default(), digest_of(command.as_deref()));
+        let view = member.order.term().unwrap_or_default();
+        let digest = digest_of(command.as_deref());
         let mut poll = Poll::new(member.sign(Header { view, slot, digest }, Phase::PrePrepare));
         poll.set_step(Step::Received);
         self.polls.insert(slot, poll);
@@ -225,7 +227,8 @@ impl Term {
             return Some(poll);
         }
         out.push(Effect::Accuse(evidence::charge(0, Phase::PrePrepare, poll.proposal(), proposal)));
-        (self.has_accused, self.is_leader_faulty) = (true, true);
+        self.has_accused = true;
+        self.is_leader_faulty = true;
         None
     }
 

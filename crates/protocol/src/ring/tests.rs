@@ -52,7 +52,9 @@ impl Group {
 
     fn prove(&mut self, record: &GroupRecord) -> FromOrderer<TestCommand> {
         let [method, path, query, proof] = ["GET", "/", "?", ""].map(String::from);
-        let (salt, body, time) = (Salt([0; 16]), "".into(), UnixMillis(0));
+        let salt = Salt([0; 16]);
+        let body = "".into();
+        let time = UnixMillis(0);
         let request = Request { method, path, query, fields: vec![], body, salt, signature: None };
         let facts =
             EntryFacts { index: Index(1), epoch: Epoch(0), time, state: Digest::ZERO, salt };
@@ -130,7 +132,8 @@ impl Subject for Group {
             return None;
         }
         self.apply(&request);
-        Some(self.prove(&self.record.clone())).filter(|_| !self.unanswered.contains(&me.0))
+        let proof = self.prove(&self.record.clone());
+        if self.unanswered.contains(&me.0) { None } else { Some(proof) }
     }
 }
 

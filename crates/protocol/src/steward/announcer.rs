@@ -45,7 +45,8 @@ impl Announcer {
             }
             _ => 0,
         };
-        (self.sent, self.sent_at) = (Some(votes.clone()), now);
+        self.sent = Some(votes.clone());
+        self.sent_at = now;
         true
     }
 }

@@ -36,7 +36,8 @@ impl MissingCommands {
         messages: impl Iterator<Item = &'a ViewChange>,
     ) {
         let mut holders = BTreeMap::<_, Vec<ReplicaId>>::new();
-        for message in messages.filter(|_| state.is_next_primary()) {
+        let messages = state.is_next_primary().then_some(messages);
+        for message in messages.into_iter().flatten() {
             for it in message.prepared.iter().map(|it| it.header) {
                 if it.slot > state.window().known().slot && !state.has_command(it.slot, &it.digest)
                 {
@@ -50,10 +51,11 @@ impl MissingCommands {
             holders.sort_by_key(|it| is_remote(&state.config, *it));
             let (requests, asked_at) = self.0.entry((slot, digest)).or_default();
             let holder = requests.checked_rem(holders.len()).and_then(|turn| holders.get(turn));
-            if let Some(holder) =
-                holder.filter(|_| *requests == 0 || state.now.since(*asked_at) >= pause)
+            if let Some(holder) = holder
+                && (*requests == 0 || state.now.since(*asked_at) >= pause)
             {
-                (*requests, *asked_at) = (requests.saturating_add(1), state.now);
+                *requests = requests.saturating_add(1);
+                *asked_at = state.now;
                 state.send(To::One(*holder), Body::Fetch(Fetch { slot, digest }));
             }
         }

@@ -54,7 +54,8 @@ pub(super) fn accepted_by<C: Command>(
 }
 
 fn accept_of<C: Command>(state: &State<C>, slot: Slot, site: SiteId) -> Option<Body<C>> {
-    let (digest, committee) = (accepted_by(state, slot, site)?, state.config.committee);
+    let digest = accepted_by(state, slot, site)?;
+    let committee = state.config.committee;
     let commits = state.slots.get(&slot)?.votes.commits.of(digest);
     let commits = commits.filter(|it| committee.site_of(it.signer) == site);
     let commits = commits.take(committee.site().quorum()).collect();
@@ -86,7 +87,11 @@ fn counting_commits<C: Command>(
     slot: Slot,
     count: impl FnOnce(&mut State<C>) -> Option<Step>,
 ) -> Option<Step> {
-    let to = turns.counterparts().filter(|_| accepted_by(state, slot, own_site(state)).is_none());
+    let to = if accepted_by(state, slot, own_site(state)).is_none() {
+        turns.counterparts()
+    } else {
+        None
+    };
     let step = count(state);
     if let Some(to) = to
         && let Some(accept) = accept_of(state, slot, own_site(state))
@@ -104,7 +109,9 @@ pub(super) fn try_commit<C: Command>(
     slot: Slot,
 ) -> Option<Step> {
     let prepared = PHASES.prepared(state, slot)?;
-    if let Some(to) = turns.counterparts().filter(|_| state.judges(state.config.me)) {
+    if let Some(to) = turns.counterparts()
+        && state.judges(state.config.me)
+    {
         state.send(to, proposal_of(state, &prepared)?);
     }
     counting_commits(state, turns, slot, |state| PHASES.commit(state, prepared))
@@ -186,7 +193,7 @@ pub(super) fn to_resend<C: Command>(
 ) -> Vec<Body<C>> {
     let is_remote = is_remote(&state.config, peer);
     let known = state.slots.get(&slot).filter(|it| it.is_prepared_in(state.view()));
-    let lacking = known.filter(|_| stage < Stage::Prepared && !state.judges(peer));
+    let lacking = if stage < Stage::Prepared && !state.judges(peer) { known } else { None };
     let mut bodies =
         Vec::from_iter(lacking.and_then(|it| proposal_of(state, it.prepared.as_ref()?)));
     if !is_remote {

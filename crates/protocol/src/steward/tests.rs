@@ -59,8 +59,10 @@ impl Subject for Sites {
     fn garbage(&self, from: ReplicaId, random: &mut Random) -> TestMessage {
         let [a, b, c] = [(); 3].map(|()| random.below(9).wrapping_sub(2));
         let vote = |phase| self.cluster.vote(from.0, phase, a, b, digest_of::<TestCommand>(None));
-        let (header, votes) = (vote(Phase::Commit).header, |phase| vec![vote(phase).ballot(); 3]);
-        let (proposal, prepares) = (vote(Phase::PrePrepare).ballot(), votes(Phase::Prepare));
+        let header = vote(Phase::Commit).header;
+        let votes = |phase| vec![vote(phase).ballot(); 3];
+        let proposal = vote(Phase::PrePrepare).ballot();
+        let prepares = votes(Phase::Prepare);
         self.cluster.message(Body::Steward(match random.below(6) {
             0 => SiteMessage::Proposal(SiteProposal {
                 prepared: Prepared { header, proposal, prepares },

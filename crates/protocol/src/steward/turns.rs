@@ -66,7 +66,8 @@ impl Turns {
 
     /// Returns this site's representative and the other site's, for each other site.
     pub(super) fn representatives(&self) -> impl Iterator<Item = (ReplicaId, ReplicaId)> {
-        let (committee, own) = (self.committee, self.committee.site_of(self.me));
+        let committee = self.committee;
+        let own = self.committee.site_of(self.me);
         self.links.iter().map(move |(site, link)| {
             (committee.member_at(own, link.turn), committee.member_at(*site, link.turn))
         })
@@ -87,7 +88,8 @@ impl Turns {
 
     /// Stores a peer's votes. Returns whether one is below the current turn.
     pub(super) fn record(&mut self, from: ReplicaId, votes: &[u64]) -> bool {
-        let (own, theirs) = (self.committee.site_of(self.me), self.committee.site_of(from));
+        let own = self.committee.site_of(self.me);
+        let theirs = self.committee.site_of(from);
         let mut is_behind = false;
         for (&site, link) in self.links.iter_mut().filter(|it| theirs == own || theirs == *it.0) {
             let far_end = if theirs == own { site } else { own };
@@ -122,8 +124,10 @@ impl Turns {
 
     /// Joins votes and moves to turns. Returns whether a turn has changed.
     pub(super) fn update(&mut self, now: Time) -> bool {
-        let (committee, own) = (self.committee, self.committee.site_of(self.me));
-        let (one_correct, quorum) = (committee.site().one_correct(), committee.site().quorum());
+        let committee = self.committee;
+        let own = self.committee.site_of(self.me);
+        let one_correct = committee.site().one_correct();
+        let quorum = committee.site().quorum();
         let to_join = if seeded(Bug::TurnJoinedAlone) { 1 } else { one_correct };
         let to_move = if seeded(Bug::TurnMovedEarly) { one_correct } else { quorum };
         let mut has_changed = false;
@@ -132,7 +136,9 @@ impl Turns {
             link.raise_vote(self.me, link.supported(committee, sites, to_join));
             let turn = link.supported(committee, sites, to_move);
             if turn != link.turn {
-                (link.turn, link.began, has_changed) = (turn, now, true);
+                link.turn = turn;
+                link.began = now;
+                has_changed = true;
                 link.failed_turns = link.failed_turns.saturating_add(1);
             }
         }

@@ -88,7 +88,8 @@ impl ViewVotes {
         let view = state.view();
         let size = u64::try_from(self.committee.site().n()).unwrap_or(1);
         let next_site = view.next().0.checked_next_multiple_of(size).map_or(view, View);
-        let (is_leading, first) = (state.judges(state.config.me), next_site.0.saturating_sub(size));
+        let is_leading = state.judges(state.config.me);
+        let first = next_site.0.saturating_sub(size);
         let failed = view.0.saturating_sub(first.max(self.progress.map_or(view, |it| it.1).0));
         let is_exhausted = failed > self.committee.site().f() as u64 && self.is_reached(view);
         match self.suspicion(state) {
@@ -113,7 +114,8 @@ impl ViewVotes {
 
     /// Returns the view to leave `current` for, if the votes name one.
     pub(super) fn target(&self, current: View) -> Option<View> {
-        let (sites, vote_of) = (self.committee.sites(), |site| self.of_site(site, |it| it.vote));
+        let sites = self.committee.sites();
+        let vote_of = |site| self.of_site(site, |it| it.vote);
         let local = vote_of(leading_site(self.committee, current)).min(current.next());
         let local = if seeded(Bug::NoLocalViewChange) { current } else { local };
         let majority = if seeded(Bug::OneSiteDeposes) { 1 } else { self.committee.site_majority() };

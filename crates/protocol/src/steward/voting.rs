@@ -50,7 +50,8 @@ impl StewardVoting {
     }
 
     fn own_votes<C: Command>(&self, state: &State<C>) -> ChangeVotes {
-        let (view_vote, turn_votes) = (self.view_votes.own_vote(state), self.turns.own_votes());
+        let view_vote = self.view_votes.own_vote(state);
+        let turn_votes = self.turns.own_votes();
         ChangeVotes { view: state.view(), view_vote, turn_votes }
     }
 
@@ -61,7 +62,8 @@ impl StewardVoting {
             self.send_status(state);
         }
         self.view_votes.note_progress(state);
-        let (me, votes) = (state.config.me, self.own_votes(state));
+        let me = state.config.me;
+        let votes = self.own_votes(state);
         self.view_votes.record(me, votes.view, votes.view_vote);
         if let Some(to) = self.view_votes.target(state.view()) {
             return self.leave(state, to);
@@ -71,7 +73,9 @@ impl StewardVoting {
         }
         if self.announcer.is_due(state.now, &votes, turn_timeout(&state.config)) {
             state.send(To::All, Body::Steward(SiteMessage::ChangeVotes(votes)));
-            if let Some(own) = self.views.own().filter(|_| !state.is_next_primary()) {
+            if let Some(own) = self.views.own()
+                && !state.is_next_primary()
+            {
                 state.send(To::One(state.primary(own.view)), Body::ViewChange(own.clone()));
             }
         }
@@ -112,7 +116,8 @@ impl StewardVoting {
     /// Votes against the representatives that owe an accept for the next slot, or a new view.
     fn check_links<C: Command>(&mut self, state: &State<C>) {
         let Some(waited) = state.progress.waited(state.now) else { return };
-        let (committee, next) = (state.config.committee, state.window().committed().next());
+        let committee = state.config.committee;
+        let next = state.window().committed().next();
         if !state.is_active() {
             return self.miss(state, leading_site(committee, state.view()), waited, 1);
         }
@@ -149,8 +154,8 @@ impl StewardVoting {
 
     /// Sends the leading site's new-view message to the sites that this replica talks to.
     fn send_new_view<C: Command>(&self, state: &mut State<C>, message: &NewView) {
-        if let Some(to) =
-            self.turns.counterparts().filter(|_| !is_remote(&state.config, message.signer))
+        if let Some(to) = self.turns.counterparts()
+            && !is_remote(&state.config, message.signer)
         {
             state.send(to, Body::NewView(message.clone()));
         }

@@ -251,7 +251,8 @@ impl Ack {
 impl Established {
     /// The signatures and certificates to verify.
     pub fn claims(&self, domain: &Domain, instance: u32, out: &mut Vec<Claim>) {
-        let (view, digest) = (self.summary.view, self.summary.digest());
+        let view = self.summary.view;
+        let digest = self.summary.digest();
         let ack = |ack: &Ballot| Ack { view, digest, signer: ack.signer, signature: ack.signature };
         out.extend(self.acks.iter().map(|it| ack(it).claim(domain, instance)));
         stable_claim(instance, self.summary.stable, self.certificate.as_ref(), out);
@@ -283,7 +284,9 @@ impl HybsterViewChange {
         for link in &self.moves {
             let request = move_request(instance, CounterValue::start_of(link.to));
             let bytes = statement(domain.origin(), &request, link.from);
-            let (signer, key, signature) = (self.signer, self.key, link.signature);
+            let signer = self.signer;
+            let key = self.key;
+            let signature = link.signature;
             out.push(Claim::Counter { signer, key, bytes, signature });
         }
         let Some(base) = &self.base else { return };

@@ -137,8 +137,8 @@ fn a_repeated_reference_or_one_after_a_gap_executes_nothing() {
 fn a_fresh_slot_with_an_out_of_order_reference_is_refused() {
     let (mut engine, reference) = engine_with_proposal();
     approve(&mut engine, reference);
-    let (first, second) =
-        (pending_verdict(reference), pending_verdict(Reference { number: Slot(2), ..reference }));
+    let first = pending_verdict(reference);
+    let second = pending_verdict(Reference { number: Slot(2), ..reference });
     assert_eq!(engine.verdict(Slot(1), &first), Some(Verdict::Accepted));
     assert_eq!(engine.verdict(Slot(1), &second), Some(Verdict::Refused));
     assert_eq!(engine.verdict(Slot(2), &first), None, "the slot below is not known");
@@ -153,9 +153,12 @@ fn backups_vote_for_any_slot_that_the_orders_new_view_implies() {
         let (mut engine, reference) = engine_with_proposal();
         let PendingVerdict { view, digest, batch, .. } =
             pending_verdict(Reference { number: Slot(5), ..reference });
-        let (instance, slot, proposal) = (0, Slot(3), Some(batch));
+        let instance = 0;
+        let slot = Slot(3);
+        let proposal = Some(batch);
         let judge = Effect::Judge { instance, slot, view, digest, proposal, fresh };
-        let (late, mut inputs) = (Time(0).plus(Duration::from_secs(60)), VecDeque::new());
+        let late = Time(0).plus(Duration::from_secs(60));
+        let mut inputs = VecDeque::new();
         engine.on_order_effect(late.into(), judge, &mut inputs, &mut Outbox::new());
         let accepted =
             matches!(inputs.front(), Some((0, Input::Verdict { verdict: Verdict::Accepted, .. })));
@@ -196,7 +199,9 @@ fn with_counters_a_slot_has_no_more_calls_than_instances_can_report_on() {
 fn the_replica_says_whether_a_noop_leaves_room_for_outcomes() {
     let (mut engine, Reference { digest, .. }) = engine_with_proposal();
     engine.config.external_service = true;
-    let (slot, view, mut out) = (Slot(8), View(0), Outbox::new());
+    let slot = Slot(8);
+    let view = View(0);
+    let mut out = Outbox::new();
     let judge = Effect::Judge { instance: 0, slot, view, digest, proposal: None, fresh: true };
     engine.on_order_effect(Time(0).into(), judge, &mut VecDeque::new(), &mut out);
     assert!(out.drain().any(|effect| matches!(effect, Effect::Judge { .. })));
@@ -218,9 +223,10 @@ fn probation_follows_from_the_log_and_restricts_votes() {
         arrived: Time(0).plus(Duration::from_millis(ms)),
         ..pending_verdict(reference)
     };
-    let (primary, view) = (ReplicaId(2), View(4));
-    let (instance, entered) =
-        (reference.instance, Effect::Enter { view, primary, proposer: primary });
+    let primary = ReplicaId(2);
+    let view = View(4);
+    let instance = reference.instance;
+    let entered = Effect::Enter { view, primary, proposer: primary };
     engine.on_lane_effect(Time(0), instance, entered, &mut VecDeque::new(), &mut Outbox::new());
     let asked = [hiding(400), hiding(600), striking(4), striking(5)];
     let votes = |engine: &DqPbft| {
@@ -235,7 +241,8 @@ fn probation_follows_from_the_log_and_restricts_votes() {
 
 fn approve(engine: &mut DqPbft, reference: Reference) {
     let Reference { instance, number: slot, digest } = reference;
-    let (view, verdict) = (View(0), Verdict::Accepted);
+    let view = View(0);
+    let verdict = Verdict::Accepted;
     let input = Input::Verdict { instance, slot, view, digest, verdict };
     engine.handle(Time(0).into(), input, &mut Outbox::new());
 }
@@ -246,7 +253,8 @@ fn engine_with_proposal() -> (DqPbft, Reference) {
     let mut engine = cluster.dqbft(ReplicaId(1));
     let start = Input::Start { records: Vec::new(), stable: Stable::genesis() };
     engine.handle(Time(0).into(), start, &mut Outbox::new());
-    let (owner, command) = (ReplicaId(2), Arc::new(cluster.command(1)));
+    let owner = ReplicaId(2);
+    let command = Arc::new(cluster.command(1));
     let instance = Lanes::new(cluster.committee).instance(owner);
     let digest = digest_of(Some(&*command));
     let header = Header { view: View(0), slot: Slot(1), digest };
@@ -359,10 +367,13 @@ fn a_lane_keeps_its_view_over_a_restart_after_the_order_forgot_its_records() {
 #[test]
 fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
     let (mut engine, reference) = engine_with_proposal();
-    let (view, primary, owner) = (View(1), ReplicaId(3), ReplicaId(2));
+    let view = View(1);
+    let primary = ReplicaId(3);
+    let owner = ReplicaId(2);
     engine.lanes[2].unreferenced_since = Some((Slot(1), Time(0), Slot(0)));
     engine.blocked = Some((owner, Slot(1), Time(0)));
-    let (inputs, out) = (&mut VecDeque::new(), &mut Outbox::new());
+    let inputs = &mut VecDeque::new();
+    let out = &mut Outbox::new();
     let entered = || Effect::Enter { view, primary, proposer: primary };
     engine.on_order_effect(Time(0).into(), entered(), inputs, out);
     assert_eq!((engine.lanes[2].unreferenced_since, engine.blocked.is_some()), (None, true));
@@ -373,9 +384,11 @@ fn a_new_leader_is_not_blamed_for_the_time_before_its_view() {
 #[test]
 fn no_lane_goes_back_to_its_owner_while_a_slot_waits_for_it() {
     let (mut engine, _) = engine_with_proposal();
-    let (owner, now) = (ReplicaId(2), Time(0).plus(Duration::from_secs(60)));
+    let owner = ReplicaId(2);
+    let now = Time(0).plus(Duration::from_secs(60));
     engine.last_heard[2] = (now, Time(0));
-    (engine.lanes[2].view, engine.lanes[2].primary) = (View(1), Some(ReplicaId(3)));
+    engine.lanes[2].view = View(1);
+    engine.lanes[2].primary = Some(ReplicaId(3));
     for blocked in [Some((owner, Slot(1), now)), None] {
         let mut out = Outbox::new();
         engine.blocked = blocked;
@@ -404,7 +417,8 @@ fn last_of_seven() -> (Cluster, DqPbft) {
 
 /// A vote to give r5 its lane back.
 fn vote_of(cluster: &Cluster, signer: u16) -> ReinstateVote {
-    let (signer, lane) = (ReplicaId(signer), Lanes::new(cluster.committee).instance(ReplicaId(5)));
+    let signer = ReplicaId(signer);
+    let lane = Lanes::new(cluster.committee).instance(ReplicaId(5));
     ReinstateVote::sign((lane, View(7)), signer, &cluster.key(signer), &cluster.domain)
 }
 
@@ -434,7 +448,8 @@ fn a_lane_returns_to_its_owner_only_when_a_quorum_votes_for_it() {
 
 #[test]
 fn a_replica_shares_its_quorum_of_reinstate_votes() {
-    let ((cluster, mut first), (_, mut other)) = (last_of_seven(), last_of_seven());
+    let (cluster, mut first) = last_of_seven();
+    let (_, mut other) = last_of_seven();
     let shown = show(&cluster, &mut first, (0..4).map(|it| vote_of(&cluster, it)).collect());
     show(&cluster, &mut other, shown);
     assert_eq!(other.lanes[5].view, View(7));

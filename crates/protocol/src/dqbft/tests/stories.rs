@@ -90,8 +90,14 @@ impl Stage {
     /// Tells each replica that all others suspect the leader of a lane in its first view.
     fn depose_lane(&mut self, owner: ReplicaId) {
         let committee = self.network.subject.committee;
-        let (view, stable, committed, stages) = (View(0), Slot(0), Slot(0), Vec::new());
-        let (active, suspects, pull, round) = (true, true, false, 0);
+        let view = View(0);
+        let stable = Slot(0);
+        let committed = Slot(0);
+        let stages = Vec::new();
+        let active = true;
+        let suspects = true;
+        let pull = false;
+        let round = 0;
         let body =
             Body::Status(Status { view, active, suspects, pull, round, stable, committed, stages });
         let message = Message { instance: Lanes::new(committee).instance(owner), body };
@@ -101,7 +107,8 @@ impl Stage {
     }
 
     fn refer_again(&mut self, owner: ReplicaId) {
-        let (cluster, primary) = (self.network.subject.clone(), ReplicaId(0));
+        let cluster = self.network.subject.clone();
+        let primary = ReplicaId(0);
         let instance = Lanes::new(cluster.committee).instance(owner);
         let digest = digest_of(Some(&cluster.command(0)));
         let items = vec![Item::Reference(Reference { instance, number: Slot(1), digest })];
@@ -136,7 +143,8 @@ impl Stage {
                     };
                     let lanes = engine.lanes.iter().map(|lane| leader(lane.primary));
                     let lanes = lanes.collect::<Vec<_>>().join(" ");
-                    let (view, order) = (engine.view, leader(engine.primary));
+                    let view = engine.view;
+                    let order = leader(engine.primary);
                     format!("{replica}: order in v{view}, led by {order}; lanes led by {lanes}")
                 }
             };
@@ -148,7 +156,9 @@ impl Stage {
 impl StoryRunner for Stage {
     fn command(&mut self, line: &str) -> Result<(), String> {
         let mut words = line.split(' ');
-        let (verb, one, other) = (words.next().unwrap_or_default(), words.next(), words.next());
+        let verb = words.next().unwrap_or_default();
+        let one = words.next();
+        let other = words.next();
         self.commands += usize::from(verb != "show");
         match verb {
             "submit" => {
@@ -185,7 +195,8 @@ impl StoryRunner for Stage {
                 }
             }
             "send-only" => {
-                let (replica, listener) = (self.replica(one)?, self.replica(other)?);
+                let replica = self.replica(one)?;
+                let listener = self.replica(other)?;
                 let others = self.network.subject.committee.replicas().filter(|it| *it != listener);
                 let withheld = Behaviour::Withhold(others.collect());
                 self.network.byzantine.insert(replica);

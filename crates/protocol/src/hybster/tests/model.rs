@@ -116,7 +116,8 @@ impl State {
     }
 
     fn after(&self, view: View, keeps: Keeps) -> Result<Vec<Self>, &'static str> {
-        let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut next = Vec::new();
+        let mut seen = BTreeSet::new();
         for (at, view_changes) in self.new_views(view).into_iter().enumerate() {
             let signer = rules().committee.primary(view);
             let new_view = HybsterNewView { view, view_changes, signer, signature: UNSIGNED };
@@ -134,7 +135,8 @@ impl State {
                 continue;
             }
             let mut state = self.clone();
-            for replica in (0..2).filter(|_| summary.all) {
+            let announcing = if summary.all { 2 } else { 0 };
+            for replica in 0..announcing {
                 let Correct { base, pending_keys, .. } = &mut state.correct[replica];
                 let output =
                     new_view.view_changes.iter().map(|view_change| view_change.announcement());
@@ -157,7 +159,8 @@ impl State {
         let counter = (2..4).position(|it| summary.key(ReplicaId(2)) == Some(key(it)));
         let commands = if summary.implied.is_empty() { &COMMANDS[..] } else { &summary.implied };
         for (digest, choice) in commands.iter().flat_map(|it| (0..18).map(move |at| (*it, at))) {
-            let (mut state, mut votes) = (self.clone(), 0);
+            let mut state = self.clone();
+            let mut votes = 0;
             for (replica, does) in state.correct.iter_mut().zip([choice % 3, choice / 3 % 3]) {
                 let vote = (does == 2).then_some(digest);
                 votes += usize::from(vote.is_some());
@@ -165,7 +168,9 @@ impl State {
                     *replica = Correct { base: Arc::clone(base), vote, pending_keys: Vec::new() };
                 }
             }
-            if let Some(counter) = counter.filter(|_| choice >= 9) {
+            if let Some(counter) = counter
+                && choice >= 9
+            {
                 state.votes[counter] = Some((summary.view, digest));
                 votes += 1;
             }
@@ -177,8 +182,10 @@ impl State {
 
 /// Returns the number of states before each view change, or the violated property.
 fn explore(changes: u64, keeps: Keeps) -> Result<usize, &'static str> {
-    let (view, keys) = (View(FIRST), (0..3).map(|it| Some(key(it))).collect());
-    let (stable, implied) = (Slot(0), Vec::new());
+    let view = View(FIRST);
+    let keys = (0..3).map(|it| Some(key(it))).collect();
+    let stable = Slot(0);
+    let implied = Vec::new();
     let base = establish(ViewSummary { view, stable, implied, keys, since: view, all: true });
     explore_from(&base, changes, keeps)
 }
@@ -190,7 +197,8 @@ fn explore_from(
 ) -> Result<usize, &'static str> {
     let correct =
         [(); 2].map(|()| Correct { base: base.clone(), vote: None, pending_keys: Vec::new() });
-    let (mut states, mut count) = (Vec::new(), 0);
+    let mut states = Vec::new();
+    let mut count = 0;
     State { correct, established: Vec::new(), votes: [None; 2], committed: None }
         .enter(base, &mut states);
     for change in 1..=changes {
@@ -198,7 +206,10 @@ fn explore_from(
         let mut next = BTreeMap::new();
         for state in &states {
             let after = state.after(View(base.summary.view.0 + change), keeps)?;
-            let after = after.into_iter().filter(|_| change < changes);
+            if change >= changes {
+                continue;
+            }
+            let after = after.into_iter();
             next.extend(after.map(|it| (quorate_proof::sha256(&borsh::to_vec(&it).unwrap()), it)));
         }
         states = next.into_values().collect();

@@ -20,7 +20,8 @@ fn at(view: u64, slot: u64) -> CounterValue {
 impl Fixture {
     pub(super) fn new() -> Self {
         let cluster = Counters::new(3);
-        let (committee, noop) = (cluster.committee, digest_of::<TestCommand>(None));
+        let committee = cluster.committee;
+        let noop = digest_of::<TestCommand>(None);
         let rules = HistoryRules { instance: 0, committee, window: 8, noop, first: None };
         let keys: Vec<_> =
             cluster.counters.lock().unwrap().iter().map(|(it, _)| Some(it.key())).collect();
@@ -41,7 +42,8 @@ impl Fixture {
     }
 
     fn established(cluster: &Counters, summary: ViewSummary) -> Established {
-        let (view, digest) = (summary.view, summary.digest());
+        let view = summary.view;
+        let digest = summary.digest();
         let ack = |signer| {
             let ack = Ack::sign(&cluster.domain, 0, view, digest, signer, &cluster.key(signer));
             Ballot { signer, signature: ack.signature }
@@ -317,7 +319,8 @@ fn a_key_that_no_counter_made_does_not_pass_for_a_restart() {
     let mut fixture = Fixture::new();
     let identities = [10, 11, 12].map(|byte| PublicKey([byte; 32]));
     fixture.cluster.domain = fixture.cluster.domain.clone().with_identities(&identities);
-    let (cluster, plain) = (&fixture.cluster, fixture.view_change(0, 4, Vec::new(), Vec::new()));
+    let cluster = &fixture.cluster;
+    let plain = fixture.view_change(0, 4, Vec::new(), Vec::new());
     let by =
         |identity| Some(cluster.keyring.mac_by(identity, &cluster.domain.endorsement(&plain.key)));
     let verifies = |key, endorsement| {

@@ -39,7 +39,8 @@ impl Harness {
     }
 
     fn handle(&mut self, input: Input<Hybster<TestCommand>>) {
-        let (mut inputs, mut out) = (VecDeque::from([input]), Outbox::new());
+        let mut inputs = VecDeque::from([input]);
+        let mut out = Outbox::new();
         while let Some(input) = inputs.pop_front() {
             self.engine.handle(self.now.into(), input, &mut out);
             for effect in out.drain() {
@@ -188,7 +189,8 @@ fn a_view_change_with_too_many_moves_still_lists_its_votes() {
 #[test]
 fn records_of_the_earlier_form_lead_to_a_complete_view_change() {
     let mut harness = Harness::new();
-    let (moves, pending_keys) = (vec![harness.fixture.moved(2, 4, 0)], vec![(View(4), ME)]);
+    let moves = vec![harness.fixture.moved(2, 4, 0)];
+    let pending_keys = vec![(View(4), ME)];
     let head =
         (View(4), Slot(0), 0_u8, 0_u32, PublicKey([0; 32]), Some(harness.fixture.base.clone()));
     let view_change = (10_u8, head, moves, pending_keys.clone(), ME, UNSIGNED).to_wire();
@@ -204,7 +206,8 @@ fn records_of_the_earlier_form_lead_to_a_complete_view_change() {
 fn no_view_takes_over_a_proposal_that_nobody_would_vote_for() {
     for (view, command) in [(5, 1), (5, BAD), (6, 1), (6, BAD)] {
         let mut harness = Harness::new();
-        let (fixture, header) = (&harness.fixture, header(1, command));
+        let fixture = &harness.fixture;
+        let header = header(1, command);
         let entry =
             Prepared { header, proposal: fixture.votes(0, 1, command), prepares: Vec::new() };
         let forged = fixture.view_change(0, view, vec![fixture.moved(0, view, 0)], vec![entry]);
@@ -233,7 +236,8 @@ fn a_lagging_primary_that_fetches_many_payloads_keeps_only_the_highest_slots() {
     let mut harness = Harness::new();
     for (view, stable) in [(5, 100), (8, 200)] {
         harness.handle(Input::Change { to: View(view) });
-        let (fixture, signer) = (&harness.fixture, ReplicaId(0));
+        let fixture = &harness.fixture;
+        let signer = ReplicaId(0);
         let proposal = Ballot { signer, signature: UNSIGNED };
         let entry = |slot| Prepared { header: header(slot, 1), proposal, prepares: Vec::new() };
         let entries = (stable + 1..=stable + 32).map(entry).collect();

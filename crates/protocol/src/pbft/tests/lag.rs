@@ -270,7 +270,12 @@ fn votes_are_repeated_ever_more_rarely_and_only_to_a_peer_that_is_stuck() {
         summary(&rig.receive(2, Body::Status(status))).contains("Prepare(1)")
     };
     assert!(!is_repeated(Stage::Nothing) && !is_repeated(Stage::Proposed), "the peer moves");
-    let repeats: Vec<_> = (1..=17).filter(|_| is_repeated(Stage::Proposed)).collect();
+    let mut repeats = Vec::new();
+    for period in 1..=17 {
+        if is_repeated(Stage::Proposed) {
+            repeats.push(period);
+        }
+    }
     assert_eq!(repeats, [1, 3, 7, 12, 17]);
     let after_reset = [Stage::Decided, Stage::Proposed, Stage::Proposed].map(is_repeated);
     assert_eq!(after_reset, [false, false, true]);
@@ -295,7 +300,8 @@ fn a_large_cluster_repeats_a_proposal_only_to_a_stuck_peer_and_through_few_backu
 
 #[test]
 fn a_primary_repeats_its_undecided_proposals_once_per_timeout_when_a_link_returns() {
-    let (mut primary, mut backup) = (Rig::new(4, 0), Rig::new(4, 1));
+    let mut primary = Rig::new(4, 0);
+    let mut backup = Rig::new(4, 1);
     let asked = primary.handle(Input::Propose(TestCommand(5)));
     primary.answer(&asked, true);
     backup.accept(0, 1, 5);

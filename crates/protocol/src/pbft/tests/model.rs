@@ -313,8 +313,10 @@ impl CheckResult {
 
 impl Reporter<ClusterModel> for CheckResult {
     fn report_checking(&mut self, data: ReportData) {
-        (self.generated, self.unique) = (data.total_states, data.unique_states);
-        (self.depth, self.seconds) = (data.max_depth, data.duration.as_secs_f64());
+        self.generated = data.total_states;
+        self.unique = data.unique_states;
+        self.depth = data.max_depth;
+        self.seconds = data.duration.as_secs_f64();
     }
 
     fn report_discoveries(

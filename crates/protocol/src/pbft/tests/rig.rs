@@ -90,7 +90,9 @@ impl Rig {
         let mut effects = Vec::new();
         for effect in asked {
             if let Effect::Judge { slot, view, digest, .. } = effect {
-                let (slot, view, digest) = (*slot, *view, *digest);
+                let slot = *slot;
+                let view = *view;
+                let digest = *digest;
                 effects.extend(self.handle(Input::Verdict {
                     instance: 0,
                     slot,

@@ -84,7 +84,8 @@ fn a_lagging_and_a_byzantine_replica_change_no_view_while_others_hold_the_state(
     for _ in 0..300 {
         rig.pass(TICK);
         for by in [1, 3] {
-            let (stable, committed) = (Slot(100), Slot(100));
+            let stable = Slot(100);
+            let committed = Slot(100);
             rig.receive(by, Body::Status(Status { stable, committed, ..rig.status() }));
         }
         rig.receive(2, rig.suspicion());

@@ -101,7 +101,10 @@ impl Adversary<'_> {
         for ((phase, header), ballots) in &self.votes {
             let known = Setting::commands(View(1));
             let command = known.into_iter().find(|it| digest_of(it.as_ref()) == header.digest);
-            let Some(command) = command.filter(|_| *phase == Phase::Commit) else { continue };
+            if *phase != Phase::Commit {
+                continue;
+            }
+            let Some(command) = command else { continue };
             for commits in subsets(ballots) {
                 if commits.len() == quorum || commits.len() + 1 == quorum {
                     let command = command.clone().map(Arc::new);
@@ -147,7 +150,9 @@ impl Adversary<'_> {
     }
 
     fn view_change(&self, view: View, prepared: Vec<Prepared>) -> ViewChange {
-        let (stable, certificate, signer) = (Slot(0), None, self.me());
+        let stable = Slot(0);
+        let certificate = None;
+        let signer = self.me();
         let signature = Signature([0; 64]);
         let mut view_change = ViewChange { view, stable, certificate, prepared, signer, signature };
         let MacCluster { domain, instance, .. } = &self.setting.cluster;
@@ -202,7 +207,8 @@ impl Adversary<'_> {
             new_views.retain(|view_changes| view_changes.len() + 1 >= self.quorum());
             for mut view_changes in new_views {
                 view_changes.sort_by_key(|view_change| view_change.signer);
-                let (signer, signature) = (self.me(), Signature([0; 64]));
+                let signer = self.me();
+                let signature = Signature([0; 64]);
                 let mut new_view = NewView { view, view_changes, signer, signature };
                 let MacCluster { domain, instance, .. } = &self.setting.cluster;
                 new_view.signature =

@@ -270,7 +270,8 @@ impl ReplicaState {
     /// Everything that can affect its later behaviour. This omits clocks, because no timer fires
     /// and no status arrives, and the signers of certificates, which nothing reads.
     pub(super) fn text(&self, setting: &Setting) -> String {
-        let (engine, config) = (&self.engine, &self.engine.state().config);
+        let engine = &self.engine;
+        let config = &self.engine.state().config;
         let mut text = String::new();
         let plain = (
             (
@@ -332,11 +333,13 @@ impl ReplicaState {
         let waits = decided.is_none_or(|header| header.view < view) && !state.is_prepared_in(view);
         let prepares = waits.then_some(&state.votes.prepares);
         let commits = decided.is_none().then_some(&state.votes.commits);
-        let (proposal, primary) = (&state.proposal, self.engine.state().primary(view));
+        let proposal = &state.proposal;
+        let primary = self.engine.state().primary(view);
         let proposed =
             state.votes.prepares.vote_of(primary, view, Slot(0)).map(|it| it.header.digest);
         let settled = format!("{prepared:?} {decided:?} {proposal:?} {proposed:?}");
-        let collected = state.votes.collected.as_deref().filter(|_| waits).map(messages::certified);
+        let collected =
+            if waits { state.votes.collected.as_deref().map(messages::certified) } else { None };
         format!("{settled} {collected:?} {prepares:?} {commits:?} {plain:?}")
     }
 }
@@ -464,7 +467,8 @@ impl Transition<'_> {
             _ => None,
         });
         let decided = decided.expect("the engine records a decision before it commits the slot");
-        let (view, digest) = (decided.view, digest_of(command));
+        let view = decided.view;
+        let digest = digest_of(command);
         let local = &mut self.local;
         let last = local.committed.last_key_value().map_or(Slot(0), |(slot, _)| *slot);
         match local.committed.get(&slot) {

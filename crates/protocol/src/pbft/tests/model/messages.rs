@@ -84,7 +84,8 @@ pub(super) fn new_view(config: &OrderingConfig, new_view: &NewView) -> String {
     let slots = chosen.implied.iter().map(|(slot, digest)| format!("s{slot} {}", letter(*digest)));
     let slots = slots.collect::<Vec<_>>().join(", ");
     let valid = if PHASES.is_valid_new_view(config, new_view) { "" } else { " invalid" };
-    let (view, by) = (new_view.view, new_view.signer);
+    let view = new_view.view;
+    let by = new_view.signer;
     format!("NewView v{view} by {by} [{slots}] of {}{valid}", signers.join("+"))
 }
 

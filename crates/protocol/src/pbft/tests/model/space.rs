@@ -63,7 +63,8 @@ impl Space {
 
     /// The number of replica states and messages.
     pub(super) fn size(&self) -> String {
-        let (locals, messages) = (self.locals.len(), self.table.len());
+        let locals = self.locals.len();
+        let messages = self.table.len();
         format!("{locals} states of a replica, {messages} messages")
     }
 

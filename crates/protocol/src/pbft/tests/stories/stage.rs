@@ -304,7 +304,8 @@ impl Stage {
                 let suspects = matches!(&message.body, Body::Status(it) if it.suspects);
                 let first = suspects && !std::mem::replace(&mut actor.suspected, suspects);
                 self.post(replica, to, message);
-                let (what, receivers) = (text::message(&message.body), text::receivers(to));
+                let what = text::message(&message.body);
+                let receivers = text::receivers(to);
                 (first, format!("sends {what} to {receivers}"))
             }
             Effect::Attest(_) | Effect::Vet { .. } => (false, String::new()),
@@ -376,7 +377,8 @@ impl Stage {
             To::One(replica) => vec![*replica],
         };
         let reaches = |it: &ReplicaId| {
-            let (sender, receiver) = (&self.actors[from.position()], &self.actors[it.position()]);
+            let sender = &self.actors[from.position()];
+            let receiver = &self.actors[it.position()];
             *it != from && receiver.is_up && !receiver.is_cut && !sender.is_cut
         };
         let receivers: Vec<ReplicaId> = receivers.into_iter().filter(reaches).collect();
@@ -572,7 +574,8 @@ impl Stage {
     fn show(&mut self) {
         for (replica, actor) in self.cluster.committee.replicas().zip(&self.actors) {
             let engine = &actor.rig.engine;
-            let (view, window) = (engine.view(), engine.state().window());
+            let view = engine.view();
+            let window = engine.state().window();
             let role = match (actor.is_up, engine.state().is_started(), engine.state().is_active())
             {
                 (false, ..) => {
@@ -587,7 +590,8 @@ impl Stage {
             let suspects = engine.state().progress.suspects(self.now);
             let suspects = if suspects { ", suspects its primary" } else { "" };
             let log = text::list(&actor.log, "nothing");
-            let (stable, known) = (window.stable().slot, window.known().slot);
+            let stable = window.stable().slot;
+            let known = window.known().slot;
             let known = match known == stable {
                 true => String::new(),
                 false => format!(", s{known} is certified"),
