@@ -25,7 +25,8 @@ impl<'d, D: Disk> BufferedReader<'d, D> {
 
     /// Starts reading at `offset`.
     pub(crate) fn new(disk: &'d D, file: &'d str, offset: u64) -> Self {
-        let (read_size, buffer) = (Self::READ_BYTES_MIN, Vec::new());
+        let read_size = Self::READ_BYTES_MIN;
+        let buffer = Vec::new();
         Self { disk, file, offset, read_size, buffer, consumed: 0, at_eof: false }
     }
 

@@ -130,7 +130,8 @@ impl DiskError {
     /// Classifies an error from the operating system.
     #[must_use]
     pub fn from_io(operation: &'static str, file: &str, source: io::Error) -> Self {
-        let (file, errno) = (file.to_owned(), source.raw_os_error().unwrap_or(0));
+        let file = file.to_owned();
+        let errno = source.raw_os_error().unwrap_or(0);
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { file },
             io::ErrorKind::ReadOnlyFilesystem => Self::ReadOnly { file },

@@ -180,7 +180,9 @@ impl Disk for FileDisk {
             let entry = entry.map_err(disk_error)?;
             let metadata = entry.metadata().map_err(disk_error)?;
             // The ledger's file names are all UTF-8.
-            if let (true, Ok(file)) = (metadata.is_file(), entry.file_name().into_string()) {
+            if metadata.is_file()
+                && let Ok(file) = entry.file_name().into_string()
+            {
                 files.push((file, metadata.len()));
             }
         }

@@ -285,7 +285,8 @@ impl<D: Disk> Log<D> {
     pub fn put_certificate(&mut self, certificate: &StableCertificate) -> Result<bool, LogError> {
         self.shared.check_not_failed()?;
         let previous = self.certificates;
-        let (size, slot) = (certificate.head.size, certificate.slot());
+        let size = certificate.head.size;
+        let slot = certificate.slot();
         if previous.count > 0 && (size <= previous.size || slot <= previous.slot) {
             return Ok(false);
         }

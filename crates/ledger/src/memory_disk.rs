@@ -169,7 +169,8 @@ impl MemoryDisk {
         let files = folder.names.iter().map(|(name, id)| (name.clone(), synced(id)));
         let candidates: Vec<_> = files.filter(|(_, synced)| *synced > 0).collect();
         let (file, synced) = candidates.get(rng.below(candidates.len()))?.clone();
-        let (byte, bit) = (rng.below(synced), rng.below(8));
+        let byte = rng.below(synced);
+        let bit = rng.below(8);
         if let Some(data) = folder.data_mut(&file) {
             data.flip(byte, u8::try_from(bit).unwrap_or(0));
         }
@@ -346,7 +347,8 @@ impl Disk for MemoryDisk {
         if let Some(space) = &mut folder.faults.space {
             *space -= fitting as u64;
         }
-        let fault = folder.faults.next_append_fault().filter(|_| !bytes.is_empty());
+        let drawn = folder.faults.next_append_fault();
+        let fault = if bytes.is_empty() { None } else { drawn };
         folder.write(id, &bytes[..fitting], fault);
         if let Some(fault) = fault {
             folder.count_fault(fault.name());

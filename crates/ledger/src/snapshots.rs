@@ -331,7 +331,8 @@ impl<D: Disk> Snapshot<D> {
         consume: impl FnOnce(&mut dyn Iterator<Item = Vec<u8>>) -> T,
     ) -> Result<T, SnapshotError> {
         let first = self.starts.first().copied().unwrap_or(0);
-        let (mut reader, mut failure) = (BufferedReader::new(&self.disk, &self.file, first), None);
+        let mut reader = BufferedReader::new(&self.disk, &self.file, first);
+        let mut failure = None;
         let mut read = |position| {
             let chunk = reader.take_payload(position, CHUNK, CHUNK_BYTES_MAX)?;
             chunk.map(<[u8]>::to_vec).ok_or_else(|| self.damaged())

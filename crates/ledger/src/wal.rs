@@ -232,7 +232,10 @@ impl<D: Disk> Wal<D> {
         };
         let mut records = Vec::new();
         let mut closed = VecDeque::new();
-        let (mut is_complete, mut durable, mut truncated_bytes, mut oldest) = (false, 0, 0, 0);
+        let mut is_complete = false;
+        let mut durable = 0;
+        let mut truncated_bytes = 0;
+        let mut oldest = 0;
         let mut newest_bytes = Vec::new();
         for (number, length) in segments {
             let mut segment = Segment::new(number);
@@ -245,7 +248,8 @@ impl<D: Disk> Wal<D> {
                 let reason = "the segment before this one is missing or too short";
                 return Err(WalError::Corrupt { file, offset: 0, reason });
             }
-            (is_complete, oldest) = (header.flags & INCOMPLETE == 0, header.oldest_needed);
+            is_complete = header.flags & INCOMPLETE == 0;
+            oldest = header.oldest_needed;
             let valid_end = scan(&bytes, &mut segment, &mut records);
             if valid_end < bytes.len() {
                 // A new segment starts only after the previous one is durable.
@@ -263,7 +267,8 @@ impl<D: Disk> Wal<D> {
             closed.push_back(segment);
         }
         if closed.front().is_some_and(|first| first.number > oldest) {
-            let (file, reason) = (Segment::new(oldest).file(), "the segment is missing");
+            let file = Segment::new(oldest).file();
+            let reason = "the segment is missing";
             return Err(WalError::Corrupt { file, offset: 0, reason });
         }
         let active = closed.pop_back().unwrap_or(Segment::new(newest));
@@ -314,10 +319,10 @@ impl<D: Disk> Wal<D> {
     /// [`WalError::TooLarge`], [`WalError::FsyncFailed`] if an earlier fsync failed.
     pub fn append(&mut self, slot: Option<Slot>, payload: &[u8]) -> Result<(), WalError> {
         self.check_not_failed()?;
-        let length = u32::try_from(payload.len())
-            .ok()
-            .filter(|_| payload.len() <= RECORD_BYTES_MAX)
-            .ok_or(WalError::TooLarge { bytes: payload.len() })?;
+        let length = match u32::try_from(payload.len()) {
+            Ok(length) if payload.len() <= RECORD_BYTES_MAX => length,
+            _ => return Err(WalError::TooLarge { bytes: payload.len() }),
+        };
         let offset = self.durable + self.group.len() as u64;
         let mut header = [0; RECORD_HEADER_BYTES];
         header[..4].copy_from_slice(&length.to_le_bytes());
@@ -445,7 +450,8 @@ impl<D: Disk> Wal<D> {
         truncate_file(&self.disk, &file, 0)?;
         self.disk.append(&file, &header.to_bytes())?;
         self.disk.close(&self.file);
-        (self.active, self.file) = (segment, file);
+        self.active = segment;
+        self.file = file;
         self.durable = HEADER_BYTES as u64;
         self.fsync()
     }

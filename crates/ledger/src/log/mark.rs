@@ -40,7 +40,8 @@ impl SyncMark {
 
     /// Replaces the mark file, atomically and durably.
     pub(super) fn write<D: Disk>(self, shared: &Shared<D>) -> Result<(), LogError> {
-        let (pruned, sparse) = (shared.pruned().below > 0, shared.pruned().wide_groups() > 0);
+        let pruned = shared.pruned().below > 0;
+        let sparse = shared.pruned().wide_groups() > 0;
         let header = Header { pruned, sparse, ..Header::new(FileKind::Mark, shared.owner) };
         let mut bytes = header.to_bytes().to_vec();
         push_frame(&mut bytes, 0, b"mark", &self.to_wire());

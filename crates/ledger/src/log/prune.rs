@@ -95,7 +95,7 @@ impl PrunedPrefix {
 
     /// Builds the item for an entry whose exchange was pruned.
     pub(super) fn item(&self, index: u64, entry: String) -> LogItem {
-        let opening = self.opening.filter(|_| index + 1 == self.below);
+        let opening = if index + 1 == self.below { self.opening } else { None };
         LogItem { entry, exchange: None, opening }
     }
 
@@ -279,8 +279,8 @@ impl<D: Disk> SpaceReclaimer<D> {
     /// [`LogError::Disk`] if the disk failed or does not support holes. No data is lost.
     pub fn free(&self) -> Result<bool, LogError> {
         let shared = &self.0;
-        let (from, end) =
-            (shared.freed.load(Ordering::Acquire), shared.freeable.load(Ordering::Acquire));
+        let from = shared.freed.load(Ordering::Acquire);
+        let end = shared.freeable.load(Ordering::Acquire);
         let to = end.min(from.saturating_add(FREE_STEP_BYTES));
         if from >= to {
             let groups = if end > 0 { shared.pruned().certificates / CERTIFICATE_GROUP } else { 0 };
@@ -295,7 +295,8 @@ impl<D: Disk> SpaceReclaimer<D> {
 
     /// Frees all but the last certificate of some groups of this size, before the group `end`.
     fn free_certificates(&self, size: u64, freed: &AtomicU64, end: u64) -> Result<bool, LogError> {
-        let (disk, first) = (&self.0.disk, freed.load(Ordering::Acquire));
+        let disk = &self.0.disk;
+        let first = freed.load(Ordering::Acquire);
         let last = end.min(first.saturating_add(FREE_STEP_GROUPS));
         for group in first..last {
             let from = certificate_start(disk, group * size)?;

@@ -144,7 +144,8 @@ impl<D: Disk> LogReader<D> {
     /// The iterator ends after its first error.
     pub fn items(&self, from: Index) -> Result<LogItems<'_, D>, LogError> {
         let disk = &self.0.disk;
-        let (size, next) = (self.size(), from.0);
+        let size = self.size();
+        let next = from.0;
         let (entries, exchanges) = record_ends(disk, next.min(size))?;
         let pruned = self.0.pruned();
         let exchanges = if next < pruned.below { pruned.start } else { exchanges };
@@ -168,7 +169,8 @@ impl<D: Disk> LogReader<D> {
             return Ok(None);
         }
         let disk = &self.0.disk;
-        let (mut low, mut high) = (0, size);
+        let mut low = 0;
+        let mut high = size;
         let mut path = Vec::new();
         while high - low > 1 {
             let middle = low + split_point(high - low);
@@ -217,7 +219,8 @@ impl<D: Disk> LogReader<D> {
     /// or the last entry if they never do.
     pub fn index_reaching_bytes(&self, first: Index, bytes: u64) -> Result<Index, LogError> {
         let disk = &self.0.disk;
-        let (low, high) = (first.0, self.size().saturating_sub(1));
+        let low = first.0;
+        let high = self.size().saturating_sub(1);
         if low >= high {
             return Ok(Index(high));
         }
@@ -315,7 +318,8 @@ impl<D: Disk> LogReader<D> {
         let mut files =
             [ENTRY_ENDS, EXCHANGE_ENDS].map(|it| (it, BufferedReader::new(disk, it, 0)));
         while let Some(item) = items.next() {
-            let (index, size) = (items.next - 1, items.size);
+            let index = items.next - 1;
+            let size = items.size;
             visit(item?);
             frontier.push(items.leaf);
             for ((file, ends), found) in files.iter_mut().zip(items.ends) {
@@ -522,7 +526,8 @@ pub(super) struct IndexRow {
 }
 
 pub(super) fn read_index_row<D: Disk>(disk: &D, number: u64) -> Result<IndexRow, LogError> {
-    let (file, offset) = (CERTIFICATE_INDEX, number * INDEX_ROW_BYTES);
+    let file = CERTIFICATE_INDEX;
+    let offset = number * INDEX_ROW_BYTES;
     let row = read_array::<{ INDEX_ROW_BYTES as usize }>(disk, file, offset)?
         .ok_or_else(|| corrupt(file, number, "the file is too short"))?;
     Ok(IndexRow { size: u64_at(&row, 0), slot: u64_at(&row, 8), end: u64_at(&row, 16) })
@@ -580,7 +585,10 @@ pub(super) fn read_hashes<D: Disk>(
     first: u64,
     count: u64,
 ) -> Result<Vec<Digest>, LogError> {
-    let Some(file) = TILES.get(usize::from(level)).filter(|_| count > 0) else {
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+    let Some(file) = TILES.get(usize::from(level)) else {
         return Ok(Vec::new());
     };
     let length = usize::try_from(count * HASH_BYTES).unwrap_or(usize::MAX);

@@ -63,7 +63,8 @@ fn ensure_header<D: Disk>(
     kind: FileKind,
     durable_length: u64,
 ) -> Result<(), LogError> {
-    let (disk, owner) = (&shared.disk, shared.owner);
+    let disk = &shared.disk;
+    let owner = shared.owner;
     let length = file_length(disk, file)?;
     if length < durable_length && durable_length > HEADER_BYTES as u64 {
         return Err(corrupt(file, 0, "the file is shorter than when it was last synced"));
@@ -219,7 +220,8 @@ fn recover_certificates<D: Disk>(
 ) -> Result<(CertificateTip, bool), LogError> {
     let index_complete =
         file_length(disk, CERTIFICATE_INDEX)? >= mark.certificates * INDEX_ROW_BYTES;
-    let last = match mark.certificates.checked_sub(1).filter(|_| index_complete) {
+    let indexed = if index_complete { mark.certificates.checked_sub(1) } else { None };
+    let last = match indexed {
         None => IndexRow { size: 0, slot: 0, end: HEADER_BYTES as u64 },
         Some(last) => read_index_row(disk, last)?,
     };

@@ -88,7 +88,8 @@ impl Tip {
             None => self.tails[0].truncate(saved.leaf_count),
         }
         self.frontier = saved.frontier;
-        (self.entries_end, self.exchanges_end) = (saved.entries_end, saved.exchanges_end);
+        self.entries_end = saved.entries_end;
+        self.exchanges_end = saved.exchanges_end;
     }
 
     /// Adds one item. `exchange` is the payload of its frame in the exchanges file.

@@ -34,7 +34,8 @@ fn write_part(
 
 #[test]
 fn files_hold_the_log_up_to_certified_heads() {
-    let (log, disk) = (log(), MemoryDisk::new());
+    let log = log();
+    let disk = MemoryDisk::new();
     assert_eq!(write_part(&disk, &log, 0, 9), None, "no head is certified there");
     let first = write_part(&disk, &log, 0, 25).unwrap();
     assert_eq!(first, ArchivePart { first: 0, end: 20 });
@@ -66,7 +67,8 @@ fn a_gap_is_reported_by_its_entries_and_files_may_overlap() {
 
 #[test]
 fn every_changed_byte_and_every_truncation_is_detected() {
-    let (log, disk) = (log(), MemoryDisk::new());
+    let log = log();
+    let disk = MemoryDisk::new();
     let part = write_part(&disk, &log, 10, 20).unwrap();
     let file = part.to_string();
     let intact = disk.bytes(&file).unwrap();
@@ -106,7 +108,8 @@ fn a_power_loss_never_leaves_a_partial_file_under_its_final_name() {
 
 #[test]
 fn a_full_disk_leaves_no_partial_file_and_keeps_earlier_files() {
-    let (log, disk) = (log(), MemoryDisk::new());
+    let log = log();
+    let disk = MemoryDisk::new();
     write_part(&disk, &log, 0, 10);
     disk.limit_space(Some(100));
     let error = archive::write(&log.reader(), 10, 40, &disk, "test").unwrap_err();

@@ -97,7 +97,8 @@ fn a_crash_keeps_what_was_synced_and_may_lose_the_rest() {
     disk.append("f", &[1; 1000]).unwrap();
     disk.sync("f").unwrap();
     disk.append("f", &[2; 3000]).unwrap();
-    let (mut lengths, mut seen) = (std::collections::BTreeSet::new(), [0; 4]);
+    let mut lengths = std::collections::BTreeSet::new();
+    let mut seen = [0; 4];
     for seed in 0..200 {
         let crashed = disk.crash(seed);
         let left = crashed.bytes("f").unwrap();
@@ -170,7 +171,8 @@ fn a_misdirected_write_overwrites_other_bytes() {
         let [a, b] = ["a", "b"].map(|file| disk.crash(1).bytes(file).unwrap());
         assert_eq!((a.len(), b.len()), (1600 + n, 1500), "the fault changes no length");
         let found = |file: &[u8]| file.iter().position(|byte| *byte == 7);
-        let (in_a, in_b) = (found(&a), found(&b));
+        let in_a = found(&a);
+        let in_b = found(&b);
         assert!(in_a.is_none() || in_b.is_none());
         assert!(a[1500 + n..].iter().all(|byte| [0, 7].contains(byte)));
         locations.extend(in_a.map(|at| ("a", at)).or(in_b.map(|at| ("b", at))));
@@ -289,10 +291,12 @@ proptest! {
         steps in prop::collection::vec((0..6_u8, 0..3_usize, 0..40_u64), 1..60)
     ) {
         let folder = tempfile::tempdir().unwrap();
-        let (files, memory) = (FileDisk::open(folder.path()).unwrap(), MemoryDisk::new());
+        let files = FileDisk::open(folder.path()).unwrap();
+let memory = MemoryDisk::new();
         let names = ["a", "b", "c"];
         for (step, file, n) in steps {
-            let (name, other) = (names[file], names[(file + 1) % 3]);
+            let name = names[file];
+let other = names[(file + 1) % 3];
             let done = |disk: &dyn Fn() -> Result<(), DiskError>| disk().map_err(|e| e.code());
             let bytes = vec![n as u8; n as usize];
             let (left, right) = match step {

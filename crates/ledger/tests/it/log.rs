@@ -126,7 +126,8 @@ fn ends(disk: &MemoryDisk, file: &str) -> Vec<usize> {
 fn truncating_an_unsynced_file_at_any_byte_shortens_the_log() {
     let disk = disk_with_log(0, 12);
     for file in [ENTRIES, EXCHANGES] {
-        let (bytes, ends) = (disk.bytes(file).unwrap(), ends(&disk, file));
+        let bytes = disk.bytes(file).unwrap();
+        let ends = ends(&disk, file);
         for cut in 0..bytes.len() {
             let disk = disk.fork();
             disk.set_file(file, &bytes[..cut]);
@@ -221,7 +222,8 @@ fn truncated_or_deleted_derived_files_are_rebuilt() {
 
 /// Asserts that every read returns correct data or an error, and returns whether any read failed.
 fn assert_correct_or_refused(log: &Log<MemoryDisk>, heads: &[Head]) -> bool {
-    let (reader, mut refused) = (log.reader(), false);
+    let reader = log.reader();
+    let mut refused = false;
     let mut check = |result: Result<bool, LogError>| match result {
         Ok(is_correct) => assert!(is_correct),
         Err(error) => {

@@ -180,7 +180,8 @@ fn a_crash_between_any_two_operations_leaves_a_prefix() {
         for seed in 0..6 {
             let disk = MemoryDisk::new();
             disk.stop_after(stop);
-            let (mut durable, mut longest) = (0, 0);
+            let mut durable = 0;
+            let mut longest = 0;
             let mut run = || -> Result<(), LogError> {
                 let mut log = Log::open(disk.clone(), owner())?.log;
                 longest = 4;
@@ -239,7 +240,10 @@ proptest! {
     ) {
         let mut disk = MemoryDisk::new();
         let mut log = open_log(&disk);
-        let (mut synced, mut longest, mut slot, mut certified) = (0, 0, 0, 0);
+        let mut synced = 0;
+let mut longest = 0;
+let mut slot = 0;
+let mut certified = 0;
         for step in steps.into_iter().chain([Step::Crash(0, 9)]) {
             match step {
                 Step::Append(count) => {
@@ -254,7 +258,8 @@ proptest! {
                 Step::Certify => {}
                 Step::Sync => {
                     log.sync().unwrap();
-                    (synced, longest) = (log.size(), log.size());
+                    synced = log.size();
+longest = log.size();
                 }
                 Step::Truncate(back) => {
                     longest = longest.max(log.size());

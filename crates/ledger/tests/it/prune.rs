@@ -33,7 +33,9 @@ fn kept(n: u64, below: u64) -> LogItem {
     let LogItem { entry, exchange, opening } = item(n);
     match n >= below {
         true => LogItem { entry, exchange, opening },
-        false => LogItem { entry, exchange: None, opening: opening.filter(|_| n + 1 == below) },
+        false => {
+            LogItem { entry, exchange: None, opening: if n + 1 == below { opening } else { None } }
+        }
     }
 }
 
@@ -115,7 +117,8 @@ fn after_a_power_loss_pruning_at_worst_has_to_be_repeated() {
         let done = step(100).and_then(|()| step(200)).is_ok();
         for restarted in [disk.fork(), disk.crash(stop), disk.crash(stop + 1000)] {
             let log = open_log(&restarted);
-            let (size, below) = (log.size(), log.reader().pruned_below());
+            let size = log.size();
+            let below = log.reader().pruned_below();
             assert!((300..=303).contains(&size), "{size}");
             assert!([0, 100, 200].contains(&below) && (!done || below == 200), "{below}");
             assert_pruned(&log, size, below);

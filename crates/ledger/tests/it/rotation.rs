@@ -160,18 +160,21 @@ proptest! {
         )
     ) {
         let mut engine = Engine::new();
-        let (mut slot, mut newest_view) = (engine.slot, 0);
+        let mut slot = engine.slot;
+let mut newest_view = 0;
         for step in steps.into_iter().chain([Step::Sync, Step::Crash(0, 3)]) {
             match step {
                 Step::Votes(count) => (0..count).for_each(|_| engine.vote()),
                 Step::ChangeView => engine.change_view(),
                 Step::Forget(back) => {
                     engine.forget(engine.slot.saturating_sub(back));
-                    (slot, newest_view) = (engine.slot, engine.view);
+                    slot = engine.slot;
+newest_view = engine.view;
                 }
                 Step::Sync => {
                     engine.wal.sync().unwrap();
-                    (slot, newest_view) = (engine.slot, engine.view);
+                    slot = engine.slot;
+newest_view = engine.view;
                 }
                 Step::Crash(stop, seed) => {
                     engine.disk.stop_after(stop);
@@ -189,7 +192,8 @@ proptest! {
                     prop_assert!(last.is_some(), "no view of {views:?}");
                     engine.view = last.unwrap_or_default();
                     assert_complete(&found.records, engine.below, engine.slot, engine.view);
-                    (slot, newest_view) = (engine.slot, engine.view);
+                    slot = engine.slot;
+newest_view = engine.view;
                     engine.wal = found.wal;
                 }
             }

@@ -27,7 +27,8 @@ fn count_outcome(counts: &mut Outcomes, outcome: &'static str) {
 /// and the first record of each of the last two groups.
 fn write_votes(disk: &MemoryDisk) -> Result<(u64, [u64; 2]), WalError> {
     let mut wal = Wal::create(disk.clone(), owner())?;
-    let (mut count, mut last) = (0, [0; 2]);
+    let mut count = 0;
+    let mut last = [0; 2];
     for group in 0..12 {
         last = [last[1], count];
         append(&mut wal, count..count + 1 + group % 4 * 9);
@@ -131,7 +132,8 @@ fn check_log(disk: &MemoryDisk, counts: &mut Outcomes) {
             return count_outcome(counts, error.code());
         }
     };
-    let (reader, mut damaged) = (log.reader(), false);
+    let reader = log.reader();
+    let mut damaged = false;
     for n in 0..log.size() {
         match reader.item(Index(n)) {
             Ok(found) => assert_eq!(found, Some(item(n))),

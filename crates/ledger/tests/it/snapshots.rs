@@ -192,9 +192,11 @@ const PORTION: usize = 256 << 10;
 
 #[test]
 fn a_large_chunk_is_synced_in_portions_too() {
-    let (disk, chunk) = (MemoryDisk::new(), vec![7; 4 * PORTION]);
+    let disk = MemoryDisk::new();
+    let chunk = vec![7; 4 * PORTION];
     save(&disk, 5).unwrap();
-    let (mut snapshots, before) = (Snapshots::new(disk.clone(), owner()), disk.counts().syncs);
+    let mut snapshots = Snapshots::new(disk.clone(), owner());
+    let before = disk.counts().syncs;
     snapshots.save(Slot(6), b"large", [&chunk]).unwrap();
     assert_eq!(disk.counts().syncs - before, 4 + 2);
     let loaded = snapshots.newest().unwrap().snapshot.unwrap();

@@ -161,9 +161,11 @@ fn readers_on_other_threads_see_whole_entries_while_the_log_grows() {
     let leaves = std::sync::Arc::new(leaves(ENTRIES));
     let readers: Vec<_> = (0..3_u64)
         .map(|seed| {
-            let (reader, leaves) = (log.reader(), leaves.clone());
+            let reader = log.reader();
+            let leaves = leaves.clone();
             std::thread::spawn(move || {
-                let (mut n, mut checks) = (seed * 77, 0_u64);
+                let mut n = seed * 77;
+                let mut checks = 0_u64;
                 while reader.size() < ENTRIES || checks < 200 {
                     let size = reader.size();
                     if size == 0 {
@@ -235,7 +237,10 @@ fn certificates_are_found_by_entry_and_by_slot() {
     assert_eq!(reader.certificate_covering(Index(50)).unwrap(), None);
     assert_eq!(reader.newest_certificate().unwrap(), Some(certificate(50, 9)));
     let from: Vec<_> = (0..11).map(|n| size(reader.certificate_from(Slot(n)).unwrap())).collect();
-    let (two, five, six, fifty) = (Some(2), Some(5), Some(6), Some(50));
+    let two = Some(2);
+    let five = Some(5);
+    let six = Some(6);
+    let fifty = Some(50);
     let expected = [two, two, five, six, six, fifty, fifty, fifty, fifty, fifty, None];
     assert_eq!(from, expected);
 }

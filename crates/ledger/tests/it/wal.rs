@@ -104,7 +104,8 @@ fn the_wal_works_on_a_file_disk() {
 fn truncating_the_newest_segment_at_any_byte_keeps_its_complete_records() {
     let disk = MemoryDisk::new();
     let count = write_groups(&disk, 5);
-    let (bytes, ends) = (disk.bytes(FIRST).unwrap(), ends(count));
+    let bytes = disk.bytes(FIRST).unwrap();
+    let ends = ends(count);
     assert_eq!(ends.last(), Some(&bytes.len()));
     for cut in 0..=bytes.len() {
         let disk = MemoryDisk::new();
@@ -145,7 +146,8 @@ fn truncating_an_older_segment_at_any_byte_is_corruption() {
 fn a_flipped_bit_is_noticed_or_looks_like_a_torn_last_group() {
     let disk = MemoryDisk::new();
     let count = write_groups(&disk, 4);
-    let (length, last_group) = (disk.bytes(FIRST).unwrap().len() as u64, count - 4);
+    let length = disk.bytes(FIRST).unwrap().len() as u64;
+    let last_group = count - 4;
     let durable_before_last = ends(count)[last_group as usize - 1] as u64;
     for byte in 0..length {
         for bit in 0..8 {

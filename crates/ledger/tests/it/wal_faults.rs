@@ -248,7 +248,8 @@ proptest! {
     fn synced_records_survive_any_history(steps in prop::collection::vec(step(), 1..40)) {
         let mut disk = MemoryDisk::new();
         let mut wal = Wal::create(disk.clone(), owner()).unwrap();
-        let (mut appended, mut synced) = (0, 0);
+        let mut appended = 0;
+let mut synced = 0;
         for step in steps.into_iter().chain([Step::Crash(1)]) {
             match step {
                 Step::Append(count) => {
@@ -281,7 +282,8 @@ proptest! {
                     prop_assert_eq!(found.records, expected);
                     prop_assert!(found.is_complete);
                     wal = found.wal;
-                    (appended, synced) = (kept, kept);
+                    appended = kept;
+synced = kept;
                 }
             }
         }
