@@ -88,7 +88,8 @@ pub fn assemble(
         config.limits.report_grace = config.limits.turn_timeout / 3;
     }
     let counter = counter.map(|key| TrustedCounter { key, endorsement });
-    let (items, bytes) = (config.limits.batch_items_max, config.limits.batch_bytes_max);
+    let items = config.limits.batch_items_max;
+    let bytes = config.limits.batch_bytes_max;
     let clock_skew_max = config.limits.clock_skew_max;
     let lanes = DqbftConfig { view_timeout, clock_skew_max, ..DqbftConfig::new(me, committee) };
     let lanes = lanes.with_batches(items, bytes, config.has_instances);

@@ -94,7 +94,8 @@ impl ClockWatch {
         self.run.take_if(|run| run.is_late != is_late);
         let run = self.run.get_or_insert(Run { is_late, count: 0, since: at.now });
         run.count = run.count.saturating_add(1);
-        let (is_long, has_lasted) = (run.count >= BATCHES_MIN, at.now.since(run.since) >= LATE_MIN);
+        let is_long = run.count >= BATCHES_MIN;
+        let has_lasted = at.now.since(run.since) >= LATE_MIN;
         if !is_late {
             if is_long {
                 self.conclude(at, batch.time);
@@ -233,7 +234,8 @@ mod tests {
 
         /// Decides ten batches, each with the previous one's probes. Returns the number of pairs.
         fn run(&mut self, shift_ms: i64, delay_ms: i64) -> usize {
-            let (mut next, mut probes) = (Vec::new(), 0);
+            let mut next = Vec::new();
+            let mut probes = 0;
             for _ in 0..10 {
                 next = self.decide(next, shift_ms, delay_ms);
                 probes += next.len() / 2;

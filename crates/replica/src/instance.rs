@@ -219,7 +219,9 @@ impl InstanceTracker {
 
     /// Gives the state up on purpose, for a checkpoint or a new version of the program.
     pub fn discard_state(&mut self) {
-        (self.is_lost, self.served, self.held) = (true, None, None);
+        self.is_lost = true;
+        self.served = None;
+        self.held = None;
     }
 
     /// Handles a failed call or a failed attempt to catch up.
@@ -238,13 +240,16 @@ impl InstanceTracker {
     /// Notes that a lost instance now has the state before `next`.
     pub fn on_restored(&mut self, origin: ReplayOrigin, next: Index) {
         self.discard_state();
-        (self.is_lost, self.next, self.replay_origin) = (false, next, origin);
+        self.is_lost = false;
+        self.next = next;
+        self.replay_origin = origin;
         self.has_executed = origin == ReplayOrigin::Snapshot;
     }
 
     /// Notes that a replay begins, and returns the state from which it does.
     pub fn begin_replay(&mut self) -> ReplayOrigin {
-        (self.served, self.held) = (None, None);
+        self.served = None;
+        self.held = None;
         self.replay_origin
     }
 

@@ -24,7 +24,10 @@ pub fn is_repetitive(message: &Message<wire::Message<Batch>>) -> bool {
 /// Packs an encoded message. Returns `None` if it should travel as it is.
 #[must_use]
 pub fn pack(bytes: &[u8]) -> Option<Vec<u8>> {
-    let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() > BYTES_MIN)?;
+    if bytes.len() <= BYTES_MIN {
+        return None;
+    }
+    let length = u32::try_from(bytes.len()).ok()?;
     let compressed = zstd::bulk::compress(bytes, zstd::DEFAULT_COMPRESSION_LEVEL).ok()?;
     let frame = [PREFIX, &length.to_be_bytes(), &compressed].concat();
     (frame.len() < bytes.len() && Packed::parse(&frame, bytes.len()).is_some()).then_some(frame)

@@ -132,11 +132,13 @@ mod tests {
 
     #[test]
     fn a_share_is_requested_until_the_secret_is_saved_and_is_served_afterwards() {
-        let (peer, shares) = (ReplicaId(1), [share(0), share(1)]);
+        let peer = ReplicaId(1);
+        let shares = [share(0), share(1)];
         let hashes = shares.iter().map(SecretShare::hash).collect();
         let mut exchange = ShareExchange::new(ReplicaId(0), share(0), hashes, false);
         let frame = |start: &[u8], byte| [start, &[byte; 32]].concat();
-        let (reply, request) = (frame(b"quorate-share/1 !", 1), frame(b"quorate-share/1 ?", 1));
+        let reply = frame(b"quorate-share/1 !", 1);
+        let request = frame(b"quorate-share/1 ?", 1);
         assert!(step(&mut exchange, ShareInput::Tick(&[])).is_empty(), "the link is down");
         // The first write fails.
         for _ in 0..2 {
@@ -144,7 +146,8 @@ mod tests {
             let expected = frame(b"quorate-share/1 ?", 0);
             assert!(matches!(&sent[..], [ShareEffect::Send(_, sent)] if *sent == expected));
             let input = ShareInput::Frame(peer, ShareFrame::parse(&reply).unwrap());
-            let (saved, secret) = (step(&mut exchange, input), CommonSecret::from_shares(&shares));
+            let saved = step(&mut exchange, input);
+            let secret = CommonSecret::from_shares(&shares);
             assert!(matches!(&saved[..], [ShareEffect::Save(saved)] if *saved == secret));
         }
         step(&mut exchange, ShareInput::Saved);

@@ -63,7 +63,7 @@ impl ReplicaStatus {
     pub(crate) fn behind_order(self, ordered: Slot) -> Self {
         let lag = ordered.0.saturating_sub(self.executed.0);
         let is_empty = lag > 0 && self.executed == Slot(0);
-        let behind = self.behind.filter(|_| !is_empty).map(|it| it.max(lag));
+        let behind = if is_empty { None } else { self.behind.map(|behind| behind.max(lag)) };
         Self { behind, highest: self.highest.max(ordered), ..self }
     }
 
@@ -76,8 +76,9 @@ impl ReplicaStatus {
         distances: &Distances,
         facts: Facts<'_>,
     ) -> Self {
-        let (executed, stable) = (facts.log.executed(), facts.log.stable_slot());
-        let execution = facts.log.execution().filter(|_| config.has_instances);
+        let executed = facts.log.executed();
+        let stable = facts.log.stable_slot();
+        let execution = if config.has_instances { facts.log.execution() } else { None };
         Self {
             view: demand.view(),
             primary: demand.primary(),

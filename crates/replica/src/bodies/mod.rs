@@ -238,7 +238,9 @@ impl Bodies {
     fn admit(&mut self, from: ReplicaId, new: Waiting, out: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(from.position()) else { return };
         let found: Option<_> = new.names.iter().map(|it| self.store.find(new.since, it)).collect();
-        if let Some(bodies) = found.filter(|_| peer.delivered < MESSAGE_BYTES_MAX) {
+        if let Some(bodies) = found
+            && peer.delivered < MESSAGE_BYTES_MAX
+        {
             return peer.complete(from, new, bodies, out);
         }
         let is_repeated = |it: &Waiting| (&it.names, &it.outline) == (&new.names, &new.outline);
@@ -261,7 +263,8 @@ impl Bodies {
             if peer.delivered >= MESSAGE_BYTES_MAX {
                 return None;
             }
-            let (first, bodies) = (peer.waiting.pop_front()?, std::mem::take(&mut peer.found));
+            let first = peer.waiting.pop_front()?;
+            let bodies = std::mem::take(&mut peer.found);
             peer.complete(from, first, bodies, out);
             return Some(());
         };
@@ -285,7 +288,8 @@ impl Bodies {
 
 impl Peer {
     fn tick(&mut self, now: Time) {
-        (self.delivered, self.served) = (0, 0);
+        self.delivered = 0;
+        self.served = 0;
         let timeout = (self.piece_time * 3).clamp(PIECE_TIMEOUT, PIECE_TIMEOUT_MAX);
         if let Some(silent) = &mut self.transfer
             && now.since(silent.last_piece_at) >= timeout * (silent.timeouts + 1)
@@ -318,7 +322,8 @@ impl Peer {
 
 impl Transfer {
     fn new(now: Time, name: Name) -> Self {
-        let (bytes, hash) = (Vec::new(), Sha256::new());
+        let bytes = Vec::new();
+        let hash = Sha256::new();
         Self { name, bytes, hash, asked: 0, last_piece_at: now, timeouts: 0 }
     }
 
@@ -335,7 +340,8 @@ impl Transfer {
         self.bytes.reserve_exact(missing);
         self.bytes.extend_from_slice(piece);
         self.hash.update(piece);
-        (self.last_piece_at, self.timeouts) = (now, 0);
+        self.last_piece_at = now;
+        self.timeouts = 0;
         !self.is_complete() || Digest(self.hash.finalize_reset().into()) == self.name.digest
     }
 }

@@ -22,7 +22,8 @@ struct Fixture {
 impl Fixture {
     fn new(piece_bytes: usize) -> Self {
         let replicas = [RECEIVER, SENDER].map(|me| Bodies { piece_bytes, ..Bodies::new(me, 3) });
-        let (in_transit, blamed) = (BTreeSet::new(), BTreeSet::new());
+        let in_transit = BTreeSet::new();
+        let blamed = BTreeSet::new();
         Self { now: Time(0), replicas, in_transit, delivered: Vec::new(), blamed, held: 0 }
     }
 
@@ -100,7 +101,8 @@ fn a_body_crosses_a_link_once_in_however_many_messages() {
 
 #[test]
 fn slow_pieces_are_asked_for_again_only_until_the_first_has_arrived() {
-    let (mut scene, body) = (Fixture::new(1), Body::new(Bytes::from_static(b"slow")));
+    let mut scene = Fixture::new(1);
+    let body = Body::new(Bytes::from_static(b"slow"));
     scene.receive(SENDER, outline_of(body.name()));
     for offset in 0..4 {
         scene.in_transit.clear();
@@ -122,7 +124,9 @@ fn in_every_state_only_the_right_body_arrives_and_it_still_can() {
     let mut first = Fixture::new(1);
     first.handle(SENDER, Input::Keep(body.clone()));
     first.in_transit.insert((SENDER, RECEIVER, outline_of(name)));
-    let (mut ahead, mut seen, mut caught) = (vec![(first, 3, 2)], BTreeSet::new(), false);
+    let mut ahead = vec![(first, 3, 2)];
+    let mut seen = BTreeSet::new();
+    let mut caught = false;
     while let Some((scene, forgeries_left, timeouts_left)) = ahead.pop() {
         if !seen.insert(quorate_proof::sha256(format!("{scene:?} {forgeries_left}").as_bytes())) {
             continue;
@@ -146,7 +150,8 @@ fn in_every_state_only_the_right_body_arrives_and_it_still_can() {
             next.handle(to, Input::Message(from, message));
             ahead.push((next, forgeries_left, timeouts_left));
         }
-        for forgery in forgeries.iter().filter(|_| forgeries_left > 0) {
+        let forgeries = if forgeries_left > 0 { &forgeries[..] } else { &[] };
+        for forgery in forgeries {
             let mut next = scene.clone();
             next.receive(BYZANTINE, forgery.clone());
             ahead.push((next, forgeries_left - 1, timeouts_left));
@@ -195,7 +200,8 @@ proptest! {
         output in prop::collection::vec((0..5, 0..6_usize, 0..6_usize, 0..4_usize), 0..30),
     ) {
         let numbers = [0, 1, 2, 3, 1 << 32, u64::MAX];
-        let (mut scene, body) = (Fixture::new(2), Body::new(Bytes::from_static(b"abc")));
+        let mut scene = Fixture::new(2);
+let body = Body::new(Bytes::from_static(b"abc"));
         scene.handle(RECEIVER, Input::Keep(body.clone()));
         for (kind, length, offset, bytes) in output {
             let name = Name { length: numbers[length], ..body.name() };

@@ -20,7 +20,8 @@ pub(super) fn find(
     announced: &Fetcher,
     committee: Committee,
 ) -> Option<Dissent> {
-    let (mut found, enough) = (known, committee.one_correct());
+    let mut found = known;
+    let enough = committee.one_correct();
     for state in own {
         if found.as_ref().is_some_and(|found| found.next >= state.next) {
             continue;

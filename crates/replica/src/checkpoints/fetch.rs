@@ -129,7 +129,8 @@ impl Fetcher {
     /// Creates a fetcher that at first allows a replica this long for a part.
     #[must_use]
     pub fn new(committee: Committee, part_timeout_ms: u64) -> Self {
-        let (announced, next_source) = (BTreeMap::new(), ReplicaId(0));
+        let announced = BTreeMap::new();
+        let next_source = ReplicaId(0);
         Self {
             committee,
             part_timeout_ms,
@@ -281,7 +282,8 @@ impl Fetcher {
         if received == 0 {
             out.push(FetchEffect::Began(state));
         }
-        let (deadline, is_mixed) = (now.saturating_add(self.timeout_ms()), received > 0);
+        let deadline = now.saturating_add(self.timeout_ms());
+        let is_mixed = received > 0;
         self.fetch = Some(Fetch {
             state,
             source,
@@ -349,7 +351,10 @@ impl Fetcher {
         let Some(fetch) = &mut self.fetch else { return };
         let length = TIMES_PART_BYTES.min(fetch.state.bytes - fetch.received);
         let part = usize::try_from(length).ok().and_then(|length| bytes.get(..length));
-        let Some(part) = part.filter(|_| self.committee.contains(sender)) else { return };
+        if !self.committee.contains(sender) {
+            return;
+        }
+        let Some(part) = part else { return };
         // Each replica counts once, so that it cannot make the fetcher merge again and again.
         if fetch.times.insert(sender, part.to_vec()).is_some() {
             return;

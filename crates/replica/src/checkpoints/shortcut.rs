@@ -70,7 +70,8 @@ impl Shortcut {
         kept: Option<Index>,
         fetcher: &Fetcher,
     ) -> Option<Index> {
-        let (attempt, reached) = (self.attempt.take(), instance.next.max(kept.unwrap_or_default()));
+        let attempt = self.attempt.take();
+        let reached = instance.next.max(kept.unwrap_or_default());
         let ahead = || fetcher.vouched(reached.next()).map(|state| state.next);
         let Some(newest) = ahead().max() else {
             if instance.next >= instance.log_end || Some(instance.next) > kept {
@@ -90,7 +91,8 @@ impl Shortcut {
             None if self.was_taken || !is_far && attempt.is_none() => return None,
             None => {}
         }
-        let (log_end, deadline) = (instance.log_end, now.saturating_add(STALL_MS));
+        let log_end = instance.log_end;
+        let deadline = now.saturating_add(STALL_MS);
         let attempt = self.attempt.insert(attempt.unwrap_or(Attempt {
             received: 0,
             log_end,
@@ -101,7 +103,8 @@ impl Shortcut {
         if fetcher.received() > attempt.received || !attempt.has_log && log_end > attempt.log_end {
             attempt.deadline = deadline;
         }
-        (attempt.received, attempt.log_end) = (attempt.received.max(fetcher.received()), log_end);
+        attempt.received = attempt.received.max(fetcher.received());
+        attempt.log_end = log_end;
         // A state would be outdated by the time that a long log has arrived.
         attempt.has_log |= log_end.0.saturating_add(spacing) >= newest.0;
         attempt.has_log.then_some(reached.next())

@@ -24,7 +24,8 @@ impl StateSignatures {
     /// Returns the signers, if f + 1 members of the policy have signed this state.
     #[must_use]
     pub fn verify(&self, state: &PackedState, policy: &Policy) -> Option<Vec<ReplicaId>> {
-        let (needed, statement) = (committee_of(policy)?.one_correct(), statement(state, policy));
+        let needed = committee_of(policy)?.one_correct();
+        let statement = statement(state, policy);
         if self.0.len() < needed {
             return None;
         }

@@ -102,7 +102,8 @@ fn a_byzantine_source_cannot_choose_the_time_of_a_file() {
     let part =
         |sender, from, bytes| FetchInput::Part { sender: ReplicaId(sender), state, from, bytes };
     for (lie, agreed) in [(-7, 100), (i64::MAX, 101)] {
-        let (mut fetcher, mut out) = (fetcher(&[]), Vec::new());
+        let mut fetcher = fetcher(&[]);
+        let mut out = Vec::new();
         for holder in 0..3 {
             step(&mut fetcher, 0, FetchInput::Announced(ReplicaId(holder), vec![state]));
         }

@@ -167,7 +167,8 @@ impl Approvals {
 
     /// Whether the approvals end the epoch of `current` at this agreed time.
     pub fn decides(&self, current: &Policy, time: UnixMillis, check: &impl SignatureCheck) -> bool {
-        let (digest, mut seen) = (self.next.digest(), BTreeSet::new());
+        let digest = self.next.digest();
+        let mut seen = BTreeSet::new();
         let counts = |it: &Approval| it.expires >= time && seen.insert((it.successor(), it.member));
         // The next policy is costly to parse, so a quorum must vouch for it first.
         if !(self.approvals.iter().all(counts) && self.proves_acceptance(current, check)) {
@@ -175,8 +176,8 @@ impl Approvals {
         }
         let Ok(next) = self.next.check(current) else { return false };
         let is_ready = |(successor, policy)| {
-            let (required, present) =
-                (required_members(policy), BTreeSet::from_iter(self.ready(successor)));
+            let required = required_members(policy);
+            let present = BTreeSet::from_iter(self.ready(successor));
             (required.iter().all(|it| present.contains(it)) || seeded(Bug::EndsWithoutReady))
                 && is_quorum(policy, required)
         };

@@ -27,7 +27,8 @@ pub fn end_after(
     next: &NextEpoch,
 ) -> Option<StableCertificate> {
     let record = record_after(&StateRecord { epoch, ..last.record }, next);
-    let (index, kind) = (last.record.next_index, EntryKind::Policy(next.digest()));
+    let index = last.record.next_index;
+    let kind = EntryKind::Policy(next.digest());
     let entry = Entry { index, epoch, time: record.time, state: state_digest(&record), kind };
     // The last leaf completes a subtree, which is the new leaf's lowest sibling.
     let (inside, above) = last.path.split_at_checked(index.0.trailing_zeros() as usize)?;

@@ -74,7 +74,11 @@ pub(crate) struct Epochs {
 
 impl Epochs {
     pub(crate) fn new(config: Arc<Config>, cosigner: Cosigner) -> Self {
-        let (pool, disk, sent_at, submitted, has_ended) = Default::default();
+        let pool = Default::default();
+        let disk = Default::default();
+        let sent_at = Default::default();
+        let submitted = Default::default();
+        let has_ended = Default::default();
         Self {
             config,
             cosigner,
@@ -89,7 +93,9 @@ impl Epochs {
     }
 
     pub(crate) fn start(&mut self, nonce: Digest, disk: Option<(Digest, Epoch)>, is_lost: bool) {
-        (self.nonce, self.disk, self.is_complete) = (nonce, disk.filter(|_| !is_lost), !is_lost);
+        self.nonce = nonce;
+        self.disk = if is_lost { None } else { disk };
+        self.is_complete = !is_lost;
     }
 
     pub(crate) fn check_invariants(&self, votes: bool) {
@@ -176,11 +182,10 @@ impl Epochs {
             .execution()
             .and_then(|it| it.epoch().last())
             .filter(|it| it.line.epoch == self.config.epoch());
-        let Some((counters, decision)) =
-            domain.counters().zip(decision.filter(|_| !self.config.bootstrap))
-        else {
+        if self.config.bootstrap {
             return;
-        };
+        }
+        let Some((counters, decision)) = domain.counters().zip(decision) else { return };
         let key_of = |member| {
             let ready = decision
                 .approvals
@@ -237,9 +242,13 @@ impl Epochs {
         facts: Facts<'_>,
         out: &mut Effects<P>,
     ) {
-        let Some(rules) = self.config.epochs.clone().filter(|_| !self.has_ended) else { return };
-        let (me, current, time) =
-            (self.config.me, rules.policies.newest(), agreed_time(at, facts.log));
+        if self.has_ended {
+            return;
+        }
+        let Some(rules) = self.config.epochs.clone() else { return };
+        let me = self.config.me;
+        let current = rules.policies.newest();
+        let time = agreed_time(at, facts.log);
         let accepted =
             stance.accepts.filter(|it| !self.config.is_learner() && it.check(current).is_ok());
         let mut own = Vec::from_iter(accepted.map(|it| {

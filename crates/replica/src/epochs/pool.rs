@@ -67,7 +67,8 @@ pub(super) fn is_well_formed(message: &[Approvals]) -> bool {
 
 /// Whether a proposal follows the current policy, and its approvals are signed.
 pub(super) fn is_valid(part: &Approvals, from: ReplicaId, rules: &EpochRules) -> bool {
-    let (current, digest) = (rules.policies.newest(), part.next.digest());
+    let current = rules.policies.newest();
+    let digest = part.next.digest();
     let Ok(next) = part.next.check(current) else { return false };
     let is_signed = |it: &Approval| match it.accepts() {
         true => it.member == from && it.is_valid(current, &digest, rules),

@@ -137,7 +137,8 @@ impl EpochState {
         let Some(last) = decided.into_iter().chain(forced).max_by_key(|it| it.line.epoch) else {
             return Ok(Self::first(rules));
         };
-        let (policy, is_in_force) = (last.line.previous, last.line.epoch == record.epoch);
+        let policy = last.line.previous;
+        let is_in_force = last.line.epoch == record.epoch;
         let mut state = Self { policy, committee: None, last: Some(last), is_ending: true };
         if is_in_force {
             state.enter(rules);
@@ -151,20 +152,24 @@ impl EpochState {
 
     /// The decision that the running slot holds, or else the last executed one.
     pub(crate) fn ending(&self) -> Option<&Decision> {
-        self.last().filter(|_| self.is_ending)
+        if self.is_ending { self.last() } else { None }
     }
 
     /// Enters the next epoch and returns it, if the last slot has ended one.
     pub(crate) fn enter(&mut self, rules: &ExecutionRules) -> Option<Epoch> {
         let last = self.ending()?;
-        let (epoch, policy) = (last.line.epoch, last.policy(rules.epochs.as_deref()));
-        (self.policy, self.committee) = (policy.digest(), committee_of(policy));
+        let epoch = last.line.epoch;
+        let policy = last.policy(rules.epochs.as_deref());
+        let committee = committee_of(policy);
+        self.policy = policy.digest();
+        self.committee = committee;
         self.is_ending = false;
         Some(epoch)
     }
 
     pub(crate) fn force_end(&mut self, next: &NextEpoch) {
-        (self.last, self.is_ending) = (Decision::forced(next), true);
+        self.last = Decision::forced(next);
+        self.is_ending = true;
     }
 
     /// Takes a request as the deciding one, if it is. Only one decides in a slot.
@@ -175,12 +180,16 @@ impl EpochState {
         time: UnixMillis,
     ) -> bool {
         let Some(approvals) = Approvals::in_request(request) else { return false };
-        let Some(rules) = rules.epochs.as_deref().filter(|_| !self.is_ending) else { return false };
+        if self.is_ending {
+            return false;
+        }
+        let Some(rules) = rules.epochs.as_deref() else { return false };
         let current = self.last().map_or(rules.policies.first(), |last| last.policy(Some(rules)));
         if approvals.decides(current, time, rules)
             && let Some(decision) = Decision::of(approvals)
         {
-            (self.last, self.is_ending) = (Some(decision), true);
+            self.last = Some(decision);
+            self.is_ending = true;
         }
         self.is_ending
     }

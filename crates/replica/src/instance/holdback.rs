@@ -67,7 +67,8 @@ mod tests {
     #[test]
     fn waiting_instances_resume_with_the_same_request() {
         let at = |time: u64| UnixMillis(1_000_000 + time);
-        let (mut one, mut other) = (Holdback::default(), Holdback::default());
+        let mut one = Holdback::default();
+        let mut other = Holdback::default();
         assert!(!one.must_wait(at(10)));
         one.back_off();
         other.back_off();
@@ -88,7 +89,8 @@ mod tests {
     /// Returns how many requests were executed alone before two instances executed the same one.
     /// A request arrives every 50 ms, and the second instance first returns after `offset_ms`.
     fn lone_requests(restores_ms: [u64; 2], offset_ms: u64) -> usize {
-        let (mut holdbacks, mut back_at) = (<[Holdback; 2]>::default(), [0, offset_ms]);
+        let mut holdbacks = <[Holdback; 2]>::default();
+        let mut back_at = [0, offset_ms];
         let mut lone = 0;
         for time in (0..1_000_000).step_by(50) {
             let mut executes = |i: usize| {

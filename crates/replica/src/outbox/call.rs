@@ -223,7 +223,8 @@ impl ListedCall {
 
     pub(super) fn on_logged_fetch(&mut self, now: Time) {
         if seeded(Bug::FetchExtendsTurn) {
-            (self.due, self.stage) = (now.plus(TURN), Stage::Repeating { rounds: 1 });
+            self.due = now.plus(TURN);
+            self.stage = Stage::Repeating { rounds: 1 };
         }
     }
 
@@ -234,9 +235,10 @@ impl ListedCall {
         new: CallObservation,
         rules: &OutboxRules,
     ) -> bool {
-        let (Err(position), None) = (self.position_of(new.replica), &self.result) else {
+        if self.result.is_some() {
             return false;
-        };
+        }
+        let Err(position) = self.position_of(new.replica) else { return false };
         self.observations.insert(position, new);
         self.result = rules.result_of(name, &self.observations);
         self.result.is_some()

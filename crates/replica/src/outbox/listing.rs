@@ -30,7 +30,8 @@ impl Listing {
         }
         let Members { calls, wake, again } =
             serde_json::from_slice(&response.body).map_err(|error| {
-                let (line, column) = (error.line(), error.column());
+                let line = error.line();
+                let column = error.column();
                 format!("the response to a poll is not {FORM}: see line {line}, column {column}")
             })?;
         let mut listing = Self::default();

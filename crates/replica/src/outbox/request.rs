@@ -103,7 +103,8 @@ impl OutboxRequest {
             Self::Fetch(..) => None,
             Self::Poll(None) => Some("{}".into()),
             Self::Poll(Some((name, response))) => {
-                let (destination, id) = (name.destination().to_owned(), name.id().to_owned());
+                let destination = name.destination().to_owned();
+                let id = name.id().to_owned();
                 serde_json::to_vec(&Observed { destination, id, response }).ok()
             }
             Self::Result(_, result) => serde_json::to_vec(&result).ok(),

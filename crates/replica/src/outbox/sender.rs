@@ -161,7 +161,8 @@ impl CallSender {
     pub fn step(&mut self, now: Time, clock: UnixMillis, connected: &Tally) -> Vec<OutboxRequest> {
         assert!(self.calls.len() <= LISTED_MAX * self.rules.destinations.len());
         assert!(self.problems.len() <= self.calls.len(), "only listed calls have problems");
-        let (mut requests, to_report) = (Vec::new(), mem::take(&mut self.to_report));
+        let mut requests = Vec::new();
+        let to_report = mem::take(&mut self.to_report);
         self.paused_until.retain(|_, until| now < *until);
         let at = Moment { now, clock };
         self.contact.on_step(at, self.me, connected);
@@ -218,11 +219,14 @@ impl CallSender {
         options: &CallOptions,
         reply: &ReceiverReply,
     ) {
-        let (status, is_final) = (reply.status, options.is_final(reply));
+        let status = reply.status;
+        let is_final = options.is_final(reply);
         let is_ordinary =
             self.rules.destination(name).is_some_and(|to| to.vouched != Vouched::Proven);
         let is_refusal = is_ordinary && matches!(status, 401 | 403 | 407);
-        if let (400.., Some(pause)) = (status, reply.retry_after) {
+        if status >= 400
+            && let Some(pause) = reply.retry_after
+        {
             let end = now.plus(pause.min(RETRY_AFTER_MAX));
             if matches!(status, 429 | 503) {
                 let until = self.paused_until.entry(name.destination().to_owned()).or_default();
@@ -319,7 +323,7 @@ impl CallSender {
             Some(OutboxRequest::Fetch(name, to)) => {
                 self.calls.get_mut(&name).into_iter().for_each(|it| it.on_logged_fetch(now));
                 let may_be_deleted = response.status == 404 && self.polls.is_wanted();
-                if let (Err(error), false) = (outgoing_call(&to, response), may_be_deleted) {
+                if !may_be_deleted && let Err(error) = outgoing_call(&to, response) {
                     let cause =
                         if response.status == 404 { "; its deadline may be over" } else { "" };
                     self.on_problem(now, &name, CallProblem::invalid(format!("{error}{cause}")));
@@ -354,7 +358,8 @@ impl CallSender {
         };
         self.polls.on_listed(now, listing.wake, listing.again);
         let inherited_until = self.inherited_until.take();
-        let (mut known, mut problem) = (mem::take(&mut self.calls), None);
+        let mut known = mem::take(&mut self.calls);
+        let mut problem = None;
         for (destination, id) in listing.calls() {
             if !self.rules.destinations.contains_key(destination) {
                 let name: String = destination.chars().take(32).collect();

@@ -150,7 +150,9 @@ pub fn is_reserved(request: &Request, answer: &Response) -> bool {
 static RESERVED: LazyLock<[Response; 7]> = LazyLock::new(|| {
     let [disagree, silent, too_large, uncoverable] =
         [DISAGREE, SILENT, TOO_LARGE, UNCOVERABLE].map(Substitute::problem);
-    let (key, signature, table) = (key_reused(), signature_outside_window(), replay_table_full());
+    let key = key_reused();
+    let signature = signature_outside_window();
+    let table = replay_table_full();
     [silent, key, signature, table, disagree, too_large, uncoverable]
 });
 

@@ -99,7 +99,9 @@ impl Difference {
     #[must_use]
     pub fn between(entry: Index, logged: &Exchange, answer: &Response) -> Self {
         let old = &logged.response;
-        let (mut parts, mut summary, mut detail) = (Parts::default(), Vec::new(), Vec::new());
+        let mut parts = Parts::default();
+        let mut summary = Vec::new();
+        let mut detail = Vec::new();
         if old.status != answer.status {
             parts = parts | Parts::STATUS;
             summary.push(format!("status {} instead of {}", answer.status, old.status));

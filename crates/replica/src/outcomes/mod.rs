@@ -147,7 +147,8 @@ impl Outcomes {
     }
 
     pub(crate) fn queue_usage(&self) -> [QueueUsage; 5] {
-        let (n, slots) = (self.config.committee.n() as u64, Self::slots_max(&self.config));
+        let n = self.config.committee.n() as u64;
+        let slots = Self::slots_max(&self.config);
         let reports = self.slots.values().map(|it| it.reports.len()).max().unwrap_or(0);
         let fetched = self.awaited.as_ref().map_or(0, |it| it.fetched.len());
         let known_max = slots.saturating_add(KEPT_BELOW_STABLE);
@@ -337,7 +338,8 @@ impl Outcomes {
     ) {
         let Some(awaited) = self.awaited.take() else { return };
         let known = self.slots.entry(slot).or_default();
-        (known.agreed, known.answers) = (awaited.agreed.unwrap_or_default(), responses);
+        known.agreed = awaited.agreed.unwrap_or_default();
+        known.answers = responses;
         let replicas = self.config.committee.replicas();
         self.absent = replicas.filter(|it| !known.reports.contains_key(it)).collect();
         for report in known.reports.values() {
@@ -347,7 +349,8 @@ impl Outcomes {
         // The reports prove the answers to a peer that asks after a power loss, when no instance
         // answers. The record is durable with this replica's next vote, on which later slots build.
         let is_ordered = self.ordered.contains_key(&slot);
-        let reports = known.reports.values().filter(|_| !is_ordered).cloned().collect();
+        let reports =
+            if is_ordered { Vec::new() } else { known.reports.values().cloned().collect() };
         // The answers of several instances may not fit one record. Their reporters have kept them.
         let bytes: usize = answers.iter().flatten().map(|answer| answer.body.len()).sum();
         if votes && bytes <= answers::slot_bytes_max(ChainRules::NEWEST) {
@@ -374,7 +377,8 @@ impl Outcomes {
         if known.has_own() || !votes || slot <= self.silent_through {
             return;
         }
-        let (me, digests) = (self.config.me, known.set_own(&answers));
+        let me = self.config.me;
+        let digests = known.set_own(&answers);
         let report = outcome::report(&self.config.domain, &self.signer, me, slot, digests);
         known.reports.insert(me, report.clone());
         if !seeded(Bug::ReportNotKept) {
@@ -448,7 +452,8 @@ impl Outcomes {
         quota: &mut Quota,
         out: &mut Effects<P>,
     ) {
-        let (reporter, slot) = (report.reporter, report.slot);
+        let reporter = report.reporter;
+        let slot = report.slot;
         self.absent.remove(&reporter);
         let known = self.slots.entry(slot).or_default();
         match known.reports.get(&reporter) {
@@ -537,7 +542,9 @@ impl Outcomes {
 
     fn resend_report<P: Protocol>(&self, slot: Slot, votes: bool, out: &mut Effects<P>) {
         let own = self.slots.get(&slot).and_then(|known| known.reports.get(&self.config.me));
-        if let Some(report) = own.filter(|_| votes) {
+        if let Some(report) = own
+            && votes
+        {
             out.push(Effect::Send { to: self.site(), message: Message::Report(report.clone()) });
         }
     }

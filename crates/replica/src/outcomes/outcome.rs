@@ -100,7 +100,8 @@ pub(crate) fn results(outcome: &Outcome, committee: Committee, rules: ChainRules
 /// Whether f replicas alone cannot have prevented agreement: for each call, f + 1 reports are
 /// equal, or f + 1 contradict any one answer. This holds for any 2f + 1 reports.
 pub(crate) fn is_conclusive(outcome: &Outcome, committee: Committee) -> bool {
-    let (reports, f) = (&outcome.reports, committee.f());
+    let reports = &outcome.reports;
+    let f = committee.f();
     let is_settled = |call: usize| {
         let answers = || reports.iter().filter_map(|report| *report.answers.get(call)?);
         let equal = answers().map(|one| answers().filter(|other| *other == one).count());
@@ -141,7 +142,10 @@ pub(crate) fn unanimous<'a>(
     mut reports: impl Iterator<Item = &'a Report>,
     committee: Committee,
 ) -> Option<Vec<Agreed>> {
-    let first = reports.next().filter(|_| committee.quorum() > 2 * committee.f())?;
+    if committee.quorum() <= 2 * committee.f() {
+        return None;
+    }
+    let first = reports.next()?;
     let agreed: Vec<_> = first.answers.iter().copied().collect::<Option<Vec<Digest>>>()?;
     let mut reporters = BTreeSet::from([first.reporter]);
     for report in reports {

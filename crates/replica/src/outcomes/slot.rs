@@ -63,7 +63,8 @@ impl SlotReports {
         let own = |call| self.own_answer(call).map(|own| own.response.clone());
         let all = answers.into_iter().enumerate().map(|(call, it)| it.or_else(|| own(call)));
         if let Some(answers) = all.collect() {
-            (self.answers, self.is_restored) = (answers, true);
+            self.answers = answers;
+            self.is_restored = true;
         }
     }
 
@@ -167,7 +168,7 @@ impl Awaited {
         rules: &ExecutionRules,
     ) -> Option<Vec<Response>> {
         let agreed = self.agreed.as_ref()?.iter().enumerate();
-        let kept = |call| known.filter(|_| seeded(Bug::OwnAnswerKept))?.own_answer(call);
+        let kept = |call| if seeded(Bug::OwnAnswerKept) { known?.own_answer(call) } else { None };
         // The instance may have given the agreed answer to another call. That saves fetching it.
         let own = known.into_iter().flat_map(SlotReports::own_answers);
         let own: BTreeMap<Digest, &OwnAnswer> = own.map(|it| (it.digest, it)).collect();

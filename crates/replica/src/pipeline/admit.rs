@@ -55,7 +55,8 @@ impl Admitted {
 /// Whether a batch has at most one rejoin per replica, and at most one outcome. Rejoins do not
 /// count towards a batch's bytes, so only this rule bounds them.
 fn has_no_repeated_item(batch: &Batch) -> bool {
-    let (mut replicas, mut outcomes) = (BTreeSet::new(), 0);
+    let mut replicas = BTreeSet::new();
+    let mut outcomes = 0;
     batch.items.iter().all(|item| match item {
         Item::Rejoin(rejoin) => replicas.insert(rejoin.replica),
         Item::Request(_) => true,
@@ -82,7 +83,8 @@ impl Admission {
 
     /// Admits one request, or returns the refusal to answer with.
     pub fn admit(&self, proposal: Proposal) -> Result<Admitted, Refusal> {
-        let (request, Config { rules, coverage, limits, .. }) = (&proposal.0, &self.config);
+        let request = &proposal.0;
+        let Config { rules, coverage, limits, .. } = &self.config;
         if request.body.len() > limits.body_max {
             let detail = format!("the request body is larger than {} bytes", limits.body_max);
             return Err(Refusal::new(413, "body-too-large", detail));
@@ -103,7 +105,8 @@ impl Admission {
             let detail = "the signature must have the parameter `alg`, and must not have `expires`";
             return Err(Refusal::new(401, "signature-malformed", detail));
         }
-        match self.config.outbox.as_ref().filter(|_| is_outbox_path(&request.path)) {
+        let outbox = if is_outbox_path(&request.path) { self.config.outbox.as_ref() } else { None };
+        match outbox {
             None => self.check_tenant(request)?,
             // Each group has its own outbox.
             Some(outbox) if outbox.check(request).is_some() => {}

@@ -130,7 +130,9 @@ fn certified(
     sum: Option<Arc<Sum>>,
 ) -> Option<Reply> {
     let (facts, exchange, path) = recorded.at(index)?;
-    let (exchange, path, certificate) = (exchange.clone(), path.to_vec(), certificate.clone());
+    let exchange = exchange.clone();
+    let path = path.to_vec();
+    let certificate = certificate.clone();
     Some(Reply::Certified(Box::new(Certified {
         facts,
         exchange,
@@ -317,7 +319,9 @@ impl Certifier {
         recorded: Recorded,
         tickets: Vec<(Ticket, Index, bool)>,
     ) -> Cosign {
-        let (slot, head, time) = (recorded.slot(), recorded.head, recorded.record.time);
+        let slot = recorded.slot();
+        let head = recorded.head;
+        let time = recorded.record.time;
         let message = self.message(&head, time);
         let signature = self.cosigner.cosign(&message);
         self.aggregates.iter_mut().for_each(|it| it.sign(slot, self.me, &message));
@@ -434,7 +438,9 @@ impl Certifier {
         if !proof.signatures.iter().all(holds) && !seeded(Bug::ExecProofUnchecked) {
             return false;
         }
-        if let Some(site) = self.site_of(&proof).filter(|_| self.wants_proof(&proof)) {
+        if let Some(site) = self.site_of(&proof)
+            && self.wants_proof(&proof)
+        {
             self.proven.insert((proof.head.size, site), proof);
         }
         if self.proven.len() as u64 > self.proven_max() {
@@ -512,7 +518,8 @@ impl Certifier {
     pub(crate) fn own_cosignatures(&self) -> impl Iterator<Item = Cosign> + '_ {
         self.open.iter().filter_map(|(slot, open)| {
             let signature = *open.signed.get(&self.me)?;
-            let (head, time) = (open.recorded.head, open.recorded.record.time);
+            let head = open.recorded.head;
+            let time = open.recorded.record.time;
             Some(Cosign { slot: *slot, head, time, signature })
         })
     }
@@ -580,13 +587,16 @@ impl Certifier {
         &mut self,
         slot: Slot,
     ) -> Option<(ExecProof, Vec<(Ticket, Reply)>)> {
-        let (committee, site) = (self.committee, self.committee.site_of(self.me));
+        let committee = self.committee;
+        let site = self.committee.site_of(self.me);
         let open = self.open.get_mut(&slot).filter(|it| !it.is_site_certified)?;
         open.is_site_certified = open.signers(committee).has_site_quorum(site);
         let cosignatures: Vec<_> =
             open.is_site_certified.then(|| open.of_site(committee, site).collect())?;
         let signatures = cosignatures.iter().map(|it| (it.replica, it.signature)).collect();
-        let (head, time, mut replies) = (open.recorded.head, open.recorded.record.time, Vec::new());
+        let head = open.recorded.head;
+        let time = open.recorded.record.time;
+        let mut replies = Vec::new();
         if !open.tickets.is_empty()
             && let Some(certificate) = open.recorded.certificate(cosignatures).map(Arc::new)
         {
@@ -594,7 +604,13 @@ impl Certifier {
             // A repeated request is answered from the log, so it waits for the stable certificate.
             open.tickets.retain(|&(ticket, index, fresh)| {
                 let reply = certified(&open.recorded, index, &certificate, log_signature, None);
-                reply.filter(|_| fresh).map(|reply| replies.push((ticket, reply))).is_none()
+                match reply {
+                    Some(reply) if fresh => {
+                        replies.push((ticket, reply));
+                        false
+                    }
+                    _ => true,
+                }
             });
         }
         Some((ExecProof { head, time, signatures }, replies))
@@ -617,7 +633,8 @@ impl Certifier {
 
     fn stabilise(&mut self, slot: Slot) -> Certification {
         let Some(open) = self.open.get(&slot) else { return Ok(None) };
-        let (committee, signers) = (self.committee, open.signers(self.committee));
+        let committee = self.committee;
+        let signers = open.signers(self.committee);
         let own = committee.site_of(self.me);
         let early = seeded(Bug::StableTooEarly) && signers.count() + 1 == committee.quorum_min();
         // A client that trusts only this replica's site needs that site in every certificate.
@@ -655,7 +672,8 @@ impl Certifier {
         let text = head_text(&self.origin, &certificate.head);
         let log_signature = self.cosigner.log_sign(text.as_bytes());
         let sum = self.aggregates.as_mut().and_then(|it| it.settle(&certificate));
-        let (mut answers, mut wrong) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut wrong = Vec::new();
         let stable = certificate.slot();
         while let Some(settled) = self.open.first_entry().filter(|open| *open.key() <= stable) {
             let (slot, open) = settled.remove_entry();

@@ -104,7 +104,10 @@ impl Collectors {
 
     /// Sends the cosignatures of all uncertified slots again.
     pub(crate) fn retransmit<P: Protocol>(&self, facts: Facts<'_>, out: &mut Effects<P>) {
-        for cosign in facts.log.certifier().own_cosignatures().filter(|_| facts.votes) {
+        if !facts.votes {
+            return;
+        }
+        for cosign in facts.log.certifier().own_cosignatures() {
             let to = self.receivers(cosign.slot, facts.unreachable);
             out.push(Effect::Send { to, message: facts.log.certifier().cosign_message(cosign) });
         }
@@ -140,7 +143,8 @@ impl Collectors {
         sum: Option<Arc<Sum>>,
         out: &mut Effects<P>,
     ) {
-        let (me, slot) = (self.config.me, certificate.slot());
+        let me = self.config.me;
+        let slot = certificate.slot();
         let Some(route) = self.routes.remove(&slot) else { return };
         let is_deputy = route.deputies.contains(&me) && self.received.contains(&slot);
         if is_deputy || route.broadcaster.is_none_or(|broadcaster| broadcaster == me) {
@@ -217,7 +221,8 @@ impl Collectors {
 
 fn proof_of<M>(certificate: &StableCertificate, sum: Option<Arc<Sum>>) -> Message<M> {
     let signatures = certificate.cosignatures.iter().map(|it| (it.replica, it.signature)).collect();
-    let (head, time) = (certificate.head, certificate.record.time);
+    let head = certificate.head;
+    let time = certificate.record.time;
     let proof = Arc::new(ExecProof { head, time, signatures });
     match sum {
         Some(sum) => Message::ExecProofWithSum(proof, sum),

@@ -240,7 +240,8 @@ impl Execution {
         replay: State,
         signatures: Signatures,
     ) -> Result<Self, &'static str> {
-        let (window, signed_max) = (rules.replay_window, rules.replay_signed_max);
+        let window = rules.replay_window;
+        let signed_max = rules.replay_signed_max;
         let (next_index, time) = rules.last_eviction(&record);
         let mut replay =
             ReplayTable::restore(rules.version, replay, next_index, time, window, signed_max)?;
@@ -324,7 +325,8 @@ impl Execution {
         &mut self,
         slots: impl Iterator<Item = &'a Ordered>,
     ) -> Option<(Slot, Vec<Call>)> {
-        let (before, mut found) = (self.savepoint(), None);
+        let before = self.savepoint();
+        let mut found = None;
         for ordered in slots {
             let mut calls = Vec::new();
             let executed = self.run(ordered, &mut Answers::Listed(&mut calls));
@@ -362,7 +364,8 @@ impl Execution {
         if seeded(Bug::TimeStandsStill) {
             time = proposed.max(self.record.time);
         }
-        let (mut results, mut expired) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut expired = Vec::new();
         let mut fresh = Vec::new();
         for item in ordered.batch().map_or(&[][..], |batch| &batch.items) {
             match item {
@@ -429,7 +432,8 @@ impl Execution {
         let is_due = request.signature.is_some()
             && first.is_none()
             && created_in_window(request, self.record.time);
-        let salted = self.replay.lookup(&ReplayKey::salted(&request.salt)).filter(|_| !is_due);
+        let salted =
+            if is_due { None } else { self.replay.lookup(&ReplayKey::salted(&request.salt)) };
         first
             .into_iter()
             .chain(salted)
@@ -537,7 +541,10 @@ impl Execution {
             }
         }
         let stateless = engine_digest(&self.epoch.policy, "");
-        self.record.engine = engine.filter(|_| self.epoch.ending().is_none()).unwrap_or(stateless);
+        self.record.engine = match engine {
+            Some(engine) if self.epoch.ending().is_none() => engine,
+            _ => stateless,
+        };
         let engine = (self.record.engine == stateless).then(|| Arc::from(""));
         let executed = Executed { engine, ..self.finish(time, results, fresh) };
         self.agrees(start, &entries, &executed)?;
@@ -598,7 +605,8 @@ impl Execution {
         self.record.service = self.state.root();
         let table = self.replay.root();
         self.record.replay = self.signatures.seal(&table);
-        let (record, state) = (self.record, state_digest(&self.record));
+        let record = self.record;
+        let state = state_digest(&self.record);
         Executed { results, expired: Vec::new(), fresh, record, table, state, engine: None }
     }
 
@@ -621,7 +629,10 @@ impl Execution {
             first.map_or([true; 2], |first| self.replay.matches(&first, &fingerprint, &full));
         let reused = !same && !seeded(Bug::ReusedKeyExecutes);
         // The first answer's proof covers other credentials, so this retry gets its own entry.
-        let retry_of = first.filter(|_| same && !same_credentials).map(|first| first.index);
+        let retry_of = match first {
+            Some(first) if same && !same_credentials => Some(first.index),
+            _ => None,
+        };
         let late = first.is_none()
             && !created_in_window(request, time)
             && !seeded(Bug::OldSignatureAccepted);

@@ -44,7 +44,8 @@ impl NoOps {
         for exchange in recorded.items.iter().filter_map(|item| item.exchange.as_ref()) {
             let request = if config.has_lanes { 0 } else { exchange.request.body.len() };
             let answer = if config.has_instances { exchange.response.body.len() } else { 0 };
-            let (slot, count) = (recorded.slot(), padding(request + answer));
+            let slot = recorded.slot();
+            let count = padding(request + answer);
             if count > 0 {
                 let through = self.for_padding.max(slot).0.saturating_add(count);
                 self.for_padding = Slot(through.min(slot.0.saturating_add(config.window)));

@@ -76,7 +76,11 @@ impl Judge {
         match request {
             Effect::Judge { instance, slot, view, digest, proposal, fresh } => {
                 let batch = proposal.as_deref();
-                let clock = batch.filter(|_| fresh).map(|it| batcher.clock_for(it, at.clock));
+                let clock = if fresh {
+                    batch.map(|batch| batcher.clock_for(batch, at.clock))
+                } else {
+                    None
+                };
                 let verdict = batch.map_or(Verdict::Accepted, |it| self.admission.judge(it, clock));
                 if instance == ORDER_INSTANCE
                     && self.config.has_instances
@@ -199,7 +203,8 @@ impl Judge {
         }
         let Some(settled) = settles else { return false };
         let has_no_gap = (log.executed().next().0..slot.0).all(|it| log.is_decided(Slot(it)));
-        let (stable, window) = (log.stable_slot(), self.config.window);
+        let stable = log.stable_slot();
+        let window = self.config.window;
         let is_in_last_quarter = slot.0 > stable.0.saturating_add(window - (window / 4).max(1));
         let is_first = settled > stable && outcomes.ordered(settled).is_none();
         has_no_gap && (!is_in_last_quarter || is_first)

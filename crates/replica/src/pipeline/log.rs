@@ -147,7 +147,8 @@ impl Log {
 
     /// The current state as a snapshot, if the last executed slot is certified.
     pub(crate) fn certified_state(&self) -> Option<Snapshot> {
-        let (certificate, execution) = (self.certifier.stable()?, self.execution.as_ref()?);
+        let certificate = self.certifier.stable()?;
+        let execution = self.execution.as_ref()?;
         let is_current = certificate.record == *execution.record()
             && self.frontier().size() == certificate.head.size;
         is_current.then(|| Snapshot {
@@ -245,7 +246,8 @@ impl Log {
         &mut self,
         target: &Arc<StableCertificate>,
     ) -> Result<Option<Vec<(Ticket, Index)>>, String> {
-        let (slot, reached) = (target.slot(), self.execution().map(Execution::record));
+        let slot = target.slot();
+        let reached = self.execution().map(Execution::record);
         if reached.is_some_and(|record| record.slot == slot && *record != target.record) {
             return Err(format!("slot {slot}: the certified log leads to another state"));
         }
@@ -488,8 +490,10 @@ impl Log {
     /// Replaces the state and the end of the log with a snapshot's.
     pub(crate) fn install(&mut self, snapshot: &Snapshot) -> Result<(), &'static str> {
         let service = self.execution.take().ok_or("no state")?.into_service();
-        let (state, replay) = (snapshot.service.clone(), snapshot.replay.clone());
-        let (record, signatures) = (snapshot.certificate.record, snapshot.signatures);
+        let state = snapshot.service.clone();
+        let replay = snapshot.replay.clone();
+        let record = snapshot.certificate.record;
+        let signatures = snapshot.signatures;
         let rules = ExecutionRules::from(&*self.config);
         self.execution =
             Some(Execution::restore(service, rules, record, state, replay, signatures)?);

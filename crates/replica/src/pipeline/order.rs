@@ -105,7 +105,8 @@ impl<P: Protocol> Voter<P> {
     }
 
     pub(crate) fn retire(&mut self) {
-        (self.votes, self.is_retired) = (false, true);
+        self.votes = false;
+        self.is_retired = true;
     }
 
     pub(crate) fn is_retired(&self) -> bool {
@@ -117,7 +118,8 @@ impl<P: Protocol> Voter<P> {
     }
 
     pub(crate) fn halt(&mut self) {
-        (self.votes, self.is_halted) = (false, true);
+        self.votes = false;
+        self.is_halted = true;
     }
 
     pub(crate) fn is_halted(&self) -> bool {

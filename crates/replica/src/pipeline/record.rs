@@ -49,7 +49,8 @@ impl Recorder {
         let mut items = Vec::with_capacity(fresh.len());
         let mut leaves = Vec::with_capacity(fresh.len());
         for (index, new) in (from.0..).map(Index).zip(fresh) {
-            let (epoch, time) = (record.epoch, record.time);
+            let epoch = record.epoch;
+            let time = record.time;
             let entry = Entry { index, epoch, time, state, kind: new.kind };
             let text = entry.text();
             leaves.push(quorate_proof::leaf_hash(text.as_bytes()));
@@ -78,7 +79,8 @@ impl Recorded {
         let position = usize::try_from(index.0.checked_sub(self.from.0)?).ok()?;
         let exchange = self.items.get(position)?.exchange.as_ref()?;
         let salt: Salt = exchange.request.salt;
-        let (epoch, time) = (self.record.epoch, self.record.time);
+        let epoch = self.record.epoch;
+        let time = self.record.time;
         let facts = EntryFacts { index, epoch, time, state: self.state, salt };
         Some((facts, exchange, self.paths.get(position)?))
     }

@@ -173,7 +173,9 @@ impl ReplayTable {
     #[must_use]
     pub fn new(chain: ChainRules, window: u64, signed_max: usize) -> Self {
         let [plain, signed] = [false, true].map(|signed| Queue::new(chain, signed));
-        let (map, keys, answers) = (State::new(), Keys::new(), KeptAnswers::default());
+        let map = State::new();
+        let keys = Keys::new();
+        let answers = KeptAnswers::default();
         Self { chain, map, keys, plain, signed, answers, window, signed_max }
     }
 
@@ -340,7 +342,9 @@ impl ReplayTable {
 
 impl Queue {
     fn new(chain: ChainRules, signed: bool) -> Self {
-        let (blocks, oldest, newest) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        let blocks = VecDeque::new();
+        let oldest = VecDeque::new();
+        let newest = Vec::new();
         Self { chain, signed, len: 0, blocks, oldest, newest, is_stale: false }
     }
 
@@ -472,8 +476,9 @@ mod tests {
     }
 
     fn seen(index: Index, time: UnixMillis, signed: bool) -> SeenRequest {
-        let (salt, fingerprint, full_fingerprint) =
-            (Salt([1; 16]), Digest([0; 32]), Digest([0; 32]));
+        let salt = Salt([1; 16]);
+        let fingerprint = Digest([0; 32]);
+        let full_fingerprint = Digest([0; 32]);
         SeenRequest { index, time, salt, fingerprint, full_fingerprint, signed }
     }
 
@@ -492,10 +497,12 @@ mod tests {
         let mut original = ReplayTable::new(chain, WINDOW, 100);
         let mut stopped = original.clone();
         let mut known: BTreeMap<ReplayKey, SeenRequest> = BTreeMap::new();
-        let (mut random, mut time) = (1_u64, UnixMillis(1));
+        let mut random = 1_u64;
+        let mut time = UnixMillis(1);
         for n in 1..2_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(n);
-            let (key, signed) = (key(random >> 33 & 0x7f), random >> 41 & 3 == 0);
+            let key = key(random >> 33 & 0x7f);
+            let signed = random >> 41 & 3 == 0;
             if original.lookup(&key).is_none() {
                 let seen = seen(Index(n), time, signed);
                 original.insert(key, &seen);
@@ -545,9 +552,12 @@ mod tests {
             restored.map(|table| table.keys.len())
         };
         assert_eq!(restore(&block, bytes.clone()), Ok(4));
-        let (short, half) = (bytes.slice(1..), bytes.slice(..bytes.len() / 2 + 1));
+        let short = bytes.slice(1..);
+        let half = bytes.slice(..bytes.len() / 2 + 1);
         let twice = [&bytes[..], &bytes].concat();
-        let (signed, other, unknown) = ([1; 9], [0, 0, 0, 0, 0, 0, 0, 0, 7], [2; 9]);
+        let signed = [1; 9];
+        let other = [0, 0, 0, 0, 0, 0, 0, 0, 7];
+        let unknown = [2; 9];
         for (key, bytes) in [
             (&block[..], short),
             (&block[..], half),

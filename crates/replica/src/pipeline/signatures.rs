@@ -36,7 +36,8 @@ impl Signatures {
 
     /// Adds the signature of the request that the entry at `index` answers.
     pub fn add(&mut self, index: Index, signature: &ClientSignature) {
-        let (index, signature) = (index.0.to_be_bytes(), signature.to_wire());
+        let index = index.0.to_be_bytes();
+        let signature = signature.to_wire();
         let parts = [b"quorate-signatures/1", &self.0.0[..], &index, &signature];
         self.0 = sha256(&parts.concat());
     }
@@ -60,7 +61,10 @@ pub(crate) struct Opened {
 /// hash before the slot. Returns `None` if they differ from those of the executed slot.
 pub(crate) fn open(items: &[LogItem], before: Signatures) -> Option<Opened> {
     let (last, others) = items.split_last()?;
-    let opening = last.opening.filter(|_| others.iter().all(|item| item.opening.is_none()))?;
+    if others.iter().any(|item| item.opening.is_some()) {
+        return None;
+    }
+    let opening = last.opening?;
     let mut signatures = before;
     for item in items {
         let signature = item.exchange.as_ref().and_then(|it| it.request.signature.as_ref());

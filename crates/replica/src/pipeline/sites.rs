@@ -83,7 +83,8 @@ pub(crate) struct SiteRelay {
 
 impl SiteRelay {
     pub(crate) fn new(config: Arc<Config>) -> Self {
-        let (committee, own) = (config.committee, config.committee.home_of(config.me));
+        let committee = config.committee;
+        let own = config.committee.home_of(config.me);
         let link = |site| {
             let representatives = (committee.member_at(own, 0), committee.member_at(site, 0));
             (site, SiteLink { representatives, height: 0, excused: 0, owed: None })
@@ -239,8 +240,8 @@ impl SiteRelay {
         if !self.is_representative() || slot <= facts.log.stable_slot() {
             return;
         }
-        let (committee, site) =
-            (self.config.committee, self.config.committee.site_of(self.config.me));
+        let committee = self.config.committee;
+        let site = self.config.committee.site_of(self.config.me);
         let own = || outcomes.reports(slot).filter(|it| committee.site_of(it.reporter) == site);
         let reporters = Tally::of(committee, own().map(|it| it.reporter));
         if !reporters.has_site_quorum(site) {
@@ -292,7 +293,8 @@ impl SiteRelay {
         facts: Facts<'_>,
         out: &mut Effects<P>,
     ) -> Vec<SiteId> {
-        let (turn, height) = (self.config.limits.turn_timeout, self.height());
+        let turn = self.config.limits.turn_timeout;
+        let height = self.height();
         if std::mem::replace(&mut self.height_at_tick, height) == height
             && let Some(proof) = &self.newest
         {

@@ -35,7 +35,9 @@ pub fn is_start_probe(request: &Request) -> bool {
 /// Returns such a request.
 #[must_use]
 pub fn probe(salt: Salt) -> Request {
-    let (method, path, query) = ("HEAD".to_owned(), PROBE_PATH.to_owned(), "?".to_owned());
+    let method = "HEAD".to_owned();
+    let path = PROBE_PATH.to_owned();
+    let query = "?".to_owned();
     Request {
         method,
         path,
@@ -85,7 +87,11 @@ pub(super) struct Answerer {
 
 impl Answerer {
     pub(super) fn new(config: Arc<Config>) -> Self {
-        let (probe, held, running, answered, next_call) = Default::default();
+        let probe = Default::default();
+        let held = Default::default();
+        let running = Default::default();
+        let answered = Default::default();
+        let next_call = Default::default();
         Self {
             admission: Admission::new(&config),
             timeout: timeout(&config, config.limits.request_timeout),
@@ -126,14 +132,16 @@ impl Answerer {
         if seeded(Bug::ReadAtPastSlot) {
             batch.slot = batch.slot.max(facts.log.executed());
         }
-        let (requests, is_own) = (&batch.requests, from == self.config.me);
+        let requests = &batch.requests;
+        let is_own = from == self.config.me;
         if !facts.votes
             || is_closed(facts.log)
             || batch.time.distance(at.clock) > self.config.limits.clock_skew_max
         {
             return Err(ReadReply::Unavailable);
         }
-        if let Some(probe) = self.probe.as_mut().filter(|_| batch.is_current)
+        if let Some(probe) = self.probe.as_mut()
+            && batch.is_current
             && !seeded(Bug::ReadRightAfterStart)
         {
             probe.is_wanted = true;
@@ -216,8 +224,8 @@ impl Answerer {
 
     /// With the time of an idle log, nothing would ever expire (rule `read-time`).
     fn calls(&self, HeldBatch { from, batch, .. }: HeldBatch, record: &StateRecord) -> DueBatch {
-        let (index, time) =
-            (Index(record.next_index.0.saturating_sub(1)), batch.time.max(record.time));
+        let index = Index(record.next_index.0.saturating_sub(1));
+        let time = batch.time.max(record.time);
         let chain = self.config.chain.as_bytes();
         let calls = batch.requests.into_iter().map(|request| {
             let parts =

@@ -80,7 +80,11 @@ pub(super) struct Asker {
 
 impl Asker {
     pub(super) fn new(config: Arc<Config>, is_current: bool) -> Self {
-        let (queue, flights, replied, paused_until, paused_routes) = Default::default();
+        let queue = Default::default();
+        let flights = Default::default();
+        let replied = Default::default();
+        let paused_until = Default::default();
+        let paused_routes = Default::default();
         Self {
             timeout: timeout(&config, config.limits.request_timeout),
             config,
@@ -191,10 +195,10 @@ impl Asker {
         if self.flights[number].replies.verify(quorum, facts.log) {
             return FlightState::Proven;
         }
-        let (Flight { until, attempts, id, slot, retry_at, replies, .. }, me) =
-            (&self.flights[number], self.config.me);
-        let (is_past, is_starting) =
-            (replies.has(&ReadReply::Past), replies.has(&ReadReply::Starting));
+        let Flight { until, attempts, id, slot, retry_at, replies, .. } = &self.flights[number];
+        let me = self.config.me;
+        let is_past = replies.has(&ReadReply::Past);
+        let is_starting = replies.has(&ReadReply::Starting);
         let may_repeat = (is_past || is_starting) && *attempts < ATTEMPTS_MAX;
         let may_sign = |replica: ReplicaId| {
             let is_silent = self.replied.get(&replica).unwrap_or(&0) + SILENT_IDS < *id;
@@ -242,8 +246,9 @@ impl Asker {
         if self.flights.len() == IN_FLIGHT_MAX || self.queue.len() < needed {
             return None;
         }
-        let (end, mut reads, mut bytes) =
-            (facts.log.execution()?.record().next_index, Vec::new(), 0);
+        let end = facts.log.execution()?.record().next_index;
+        let mut reads = Vec::new();
+        let mut bytes = 0;
         self.queue.retain(|(read, _)| {
             let is_taken = reads.len() < READS_MAX
                 && read.kind.floor() < end
@@ -266,7 +271,8 @@ impl Asker {
         out: &mut Effects<P>,
     ) -> ReadBatch {
         self.id += 2;
-        let (Config { me, committee, .. }, id) = (&*self.config, self.id);
+        let Config { me, committee, .. } = &*self.config;
+        let id = self.id;
         let requests = reads.iter().map(|it| it.request.clone()).collect();
         let batch = ReadBatch { id, is_current: self.is_current, slot, time: at.clock, requests };
         let to = match committee.has_sites() && !self.is_current {

@@ -30,7 +30,8 @@ mod tests {
 
     #[test]
     fn a_peer_that_keeps_asking_gets_its_rate_and_takes_nothing_from_another() {
-        let (mut budget, mut answered) = (ReadBudget::default(), 0);
+        let mut budget = ReadBudget::default();
+        let mut answered = 0;
         for now in (0..10_000).map(|ms| Time(ms * 1_000_000)) {
             if budget.has_room(now, ReplicaId(1)) {
                 budget.charge(ReplicaId(1), 32_000_000);

@@ -35,7 +35,9 @@ impl Replies {
     }
 
     pub(super) fn add(&mut self, from: ReplicaId, reply: ReadReply) {
-        if let (ReadReply::Signed(_, signature), true) = (&reply, from == self.me) {
+        if from == self.me
+            && let ReadReply::Signed(_, signature) = &reply
+        {
             self.valid.insert(from.position(), *signature);
         }
         self.replies.entry(from).or_insert(reply);

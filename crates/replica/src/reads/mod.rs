@@ -101,8 +101,8 @@ impl Reads {
         out: &mut Effects<P>,
     ) {
         for read in reads {
-            let (ticket, asker) =
-                (read.ticket, &mut self.askers[usize::from(read.kind.is_current())]);
+            let ticket = read.ticket;
+            let asker = &mut self.askers[usize::from(read.kind.is_current())];
             if !(self.quorum.is_some()
                 && self.answerer.admits(&read.request)
                 && asker.add(now, read))
@@ -122,7 +122,8 @@ impl Reads {
     ) {
         match message {
             ReadMessage::Ask(batch) => {
-                let (id, votes) = (batch.id, facts.votes && self.quorum.is_some());
+                let id = batch.id;
+                let votes = facts.votes && self.quorum.is_some();
                 if !self.budget.has_room(at.now, from) && from != self.config.me {
                     return self.reply(from, id, ReadReply::Unavailable, out);
                 }
@@ -205,13 +206,16 @@ impl Reads {
     ) {
         let DueBatch { from, id, is_current, facts, .. } = *batch;
         self.budget.charge(from, results.iter().flatten().map(|it| it.0.body.len()).sum());
-        let Some(quorum) = self.quorum.as_ref().filter(|_| results.iter().any(Option::is_some))
-        else {
+        if results.iter().all(Option::is_none) {
+            return self.reply(from, id, ReadReply::Unavailable, out);
+        }
+        let Some(quorum) = self.quorum.as_ref() else {
             return self.reply(from, id, ReadReply::Unavailable, out);
         };
         let digests: Vec<_> =
             results.iter().map(|it| it.as_ref().map_or(Digest::ZERO, |it| it.1)).collect();
-        let (leaves, mut tree) = (digests.iter().map(|it| leaf_hash(&it.0)), Frontier::new());
+        let leaves = digests.iter().map(|it| leaf_hash(&it.0));
+        let mut tree = Frontier::new();
         let paths = if from == self.config.me {
             Some(tree.append(&leaves.collect::<Vec<_>>()))
         } else {

@@ -90,7 +90,8 @@ pub(crate) struct Bootstrap {
 
 impl Bootstrap {
     pub(super) fn new(others: usize, disks: Disks, nonce: Digest) -> Self {
-        let (greeted_by, remembered_by) = (BTreeMap::new(), BTreeSet::new());
+        let greeted_by = BTreeMap::new();
+        let remembered_by = BTreeSet::new();
         Self { others, disks, greeted_by, remembered_by, is_lost: false, nonce }
     }
 

@@ -43,7 +43,8 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn new(interval_bytes: u64, base_slot: Slot) -> Self {
-        let (candidates, kept) = (VecDeque::new(), VecDeque::new());
+        let candidates = VecDeque::new();
+        let kept = VecDeque::new();
         Self { interval_bytes, bytes_since_candidate: 0, candidates, kept, base_slot }
     }
 

@@ -49,13 +49,13 @@ pub fn answer(
     let end = seal.map_or(size, |(end, _)| end);
     let entry_only = |index: Index| {
         let LogItem { entry, opening, .. } = item(index)?;
-        let opening = opening.filter(|_| index.0 + 1 == end);
+        let opening = if index.0 + 1 == end { opening } else { None };
         Some(LogItem { entry, exchange: None, opening })
     };
     let page = sync::read_page(from, end, size, limit, entry_only, |_| true, path)?;
     let reached = page.from.0 + page.items.len() as u64 == end;
     let is_open = page.items.last().is_some_and(|last| last.opening.is_some());
-    let signatures = seal.map(|(_, signatures)| signatures).filter(|_| reached && is_open);
+    let signatures = if reached && is_open { seal.map(|(_, signatures)| signatures) } else { None };
     Some(Sync::Entries(Entries { page, signatures }))
 }
 
@@ -109,7 +109,8 @@ fn is_kept(
 
 /// Checks a seal against the last item of its slot. Returns what it proves about the state there.
 pub(crate) fn unseal(last: &LogItem, signatures: Signatures) -> Option<Opened> {
-    let (entry, opening) = (Entry::parse(&last.entry).ok()?, last.opening?);
+    let entry = Entry::parse(&last.entry).ok()?;
+    let opening = last.opening?;
     let record = record_of(&entry, &opening, signatures);
     (state_digest(&record) == entry.state).then_some(Opened { signatures, table: opening.table })
 }

@@ -71,7 +71,9 @@ mod tests {
     use super::*;
 
     fn tenth_page(round_trip_ms: u64, bytes_per_ms: u64) -> usize {
-        let (mut sizes, mut now, mut bytes) = (PageSizes::default(), Time(0), 0);
+        let mut sizes = PageSizes::default();
+        let mut now = Time(0);
+        let mut bytes = 0;
         for _ in 0..10 {
             bytes = sizes.next(now, ReplicaId(1));
             now = now.plus(Duration::from_millis(round_trip_ms + bytes as u64 / bytes_per_ms));

@@ -22,7 +22,8 @@ pub(crate) struct PeerProgress {
 
 impl PeerProgress {
     pub(super) fn new(me: ReplicaId, committee: Committee) -> Self {
-        let (claims, at_last_tick) = (BTreeMap::new(), Progress::default());
+        let claims = BTreeMap::new();
+        let at_last_tick = Progress::default();
         Self { me, committee, ticks: 0, claims, at_last_tick, stalled_ticks: 0, lagging_ticks: 0 }
     }
 
@@ -100,7 +101,8 @@ impl PeerProgress {
     /// The peers that get this replica's progress at this tick. The members of a site take turns to
     /// tell the other sites, so a site that lags learns of it whoever represents it.
     pub(super) fn audience(&self) -> To {
-        let (committee, size) = (self.committee, self.committee.site().n() as u64);
+        let committee = self.committee;
+        let size = self.committee.site().n() as u64;
         if !committee.contains(self.me) {
             return To::All;
         }

@@ -53,7 +53,8 @@ impl Snapshot {
     #[must_use]
     pub fn manifest(&self) -> Vec<u8> {
         let certificate = StableCertificate::clone(&self.certificate);
-        let (frontier, signatures) = (self.frontier.clone(), self.signatures);
+        let frontier = self.frontier.clone();
+        let signatures = self.signatures;
         Description { certificate, frontier, signatures }.to_wire()
     }
 
@@ -68,7 +69,8 @@ impl Snapshot {
         manifest: &[u8],
         chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Self, SnapshotError> {
-        let (mut service, mut replay) = (State::new(), State::new());
+        let mut service = State::new();
+        let mut replay = State::new();
         let Description { certificate, frontier, signatures } =
             parse(manifest, chunks, |map, key, value| {
                 match map {

@@ -45,7 +45,8 @@ impl Sources {
     }
 
     pub(super) fn pick(&mut self) -> ReplicaId {
-        let (committee, own) = (self.committee, self.committee.home_of(self.me));
+        let committee = self.committee;
+        let own = self.committee.home_of(self.me);
         if !committee.contains(self.me) {
             // A learner has no site yet, and the one that it replaces may be lost.
             self.remote_turn += 1;
@@ -59,7 +60,8 @@ impl Sources {
         if may_leave_site && self.attempts.is_multiple_of(2) && !others.is_empty() {
             // The sites alternate, because a whole site may be lost.
             self.remote_turn += 1;
-            let (member, site) = (self.remote_turn / others.len(), self.remote_turn % others.len());
+            let member = self.remote_turn / others.len();
+            let site = self.remote_turn % others.len();
             return committee.member_at(others[site], member as u64);
         }
         self.local_turn += 1 + u64::from(committee.member_at(own, self.local_turn + 1) == self.me);

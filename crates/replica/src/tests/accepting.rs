@@ -54,8 +54,10 @@ fn accepted_by_a_quorum(scope: &Scope) -> Acceptances {
 
 #[test]
 fn a_difference_is_accepted_by_a_quorum_whose_scopes_need_not_be_equal() {
-    let (mut acceptances, clock) = (Acceptances::new(signed_policy()), asked("GET", "/clock"));
-    let (one, many) = (scope(7, Parts::BODY, &[], "/"), scope(3, Parts::BODY, &["GET"], "/"));
+    let mut acceptances = Acceptances::new(signed_policy());
+    let clock = asked("GET", "/clock");
+    let one = scope(7, Parts::BODY, &[], "/");
+    let many = scope(3, Parts::BODY, &["GET"], "/");
     for (replica, scope) in [(0, &one), (0, &many), (2, &many)] {
         assert!(acceptances.read(Index(60), &signed(replica, replica, scope)));
         assert!(!acceptances.is_accepted(Index(7), &clock, Parts::BODY));
@@ -86,8 +88,8 @@ fn a_scope_covers_only_the_entries_and_parts_that_it_names() {
 
 #[test]
 fn forged_repeated_and_premature_acceptances_count_for_nothing() {
-    let (mut acceptances, one) =
-        (Acceptances::new(signed_policy()), scope(7, Parts::BODY, &[], "/"));
+    let mut acceptances = Acceptances::new(signed_policy());
+    let one = scope(7, Parts::BODY, &[], "/");
     assert!(
         !acceptances.read(Index(60), &signed(1, 0, &one)),
         "the scope is signed with another replica's key"

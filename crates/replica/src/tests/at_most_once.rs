@@ -59,7 +59,8 @@ fn a_request_without_a_key_is_executed_once_after_a_decoy_with_its_salt() {
     let other_body = Request { body: "decoy".into(), ..real.clone() };
     for (decoy, old_status) in [(other_body, 422), (by("Bearer x", 1, real.clone()), 409)] {
         let rules = ExecutionRules::from(&Config { hardening: Hardening::None, ..config() });
-        let (mut older, mut execution) = (Execution::genesis(Box::new(Kv), rules), execution());
+        let mut older = Execution::genesis(Box::new(Kv), rules);
+        let mut execution = execution();
         let statuses = [&mut older, &mut execution].map(|execution| {
             let executed = slot(execution, 1, &[decoy.clone(), real.clone()]);
             executed.fresh[1].exchange.as_ref().unwrap().response.status

@@ -364,7 +364,8 @@ fn the_queue_stays_bounded_when_other_replicas_order_its_requests() {
 fn the_newer_of_two_claims_about_the_age_of_a_request_counts() {
     let mut batcher = batcher();
     let request = || admitted(put(1, "a", "v"));
-    let (byzantine, peer) = (Source::Peer(ReplicaId(3)), Source::Peer(ReplicaId(2)));
+    let byzantine = Source::Peer(ReplicaId(3));
+    let peer = Source::Peer(ReplicaId(2));
     batcher.add(Time(1), byzantine, request(), Index(0)).unwrap();
     assert_eq!(batcher.add(Time(2), peer, request(), AT), Ok(()));
     assert_eq!(batcher.add(Time(3), byzantine, request(), Index(0)), Err(NotAdded::Known));
@@ -433,7 +434,8 @@ fn a_large_body_may_age_on_its_way_and_gets_more_time_after_views_that_failed() 
 
 #[test]
 fn a_request_waits_beside_a_decoy_with_its_salt() {
-    let (decoy, real) = (put(1, "a", "decoy"), put(1, "a", "real"));
+    let decoy = put(1, "a", "decoy");
+    let real = put(1, "a", "real");
     let mut batcher = Batcher::new(Limits::default());
     let add = |batcher: &mut Batcher, request: &Request| {
         batcher.add(Time(1), Source::Peer(ReplicaId(1)), admitted(request.clone()), AT)
@@ -448,8 +450,8 @@ fn a_request_waits_beside_a_decoy_with_its_salt() {
 
 #[test]
 fn a_full_window_holds_requests_refuses_late_ones_and_drops_only_unsent_ones() {
-    let (mut batcher, late) =
-        (batcher_of(Limits::default()), Time(0).plus(Limits::default().held_max));
+    let mut batcher = batcher_of(Limits::default());
+    let late = Time(0).plus(Limits::default().held_max);
     let large = |number| put(number, "a", &"v".repeat(15_000));
     let add = |batcher: &mut Batcher, now, number: u8| {
         batcher.add(now, Source::Window(Ticket(number.into())), admitted(large(number)), AT)
@@ -469,8 +471,8 @@ fn a_full_window_holds_requests_refuses_late_ones_and_drops_only_unsent_ones() {
 
 #[test]
 fn a_gateway_that_knows_its_rate_refuses_what_it_cannot_release_in_time() {
-    let (mut batcher, at) =
-        (batcher_of(Limits::default()), |second| Time(0).plus(Duration::from_secs(second)));
+    let mut batcher = batcher_of(Limits::default());
+    let at = |second| Time(0).plus(Duration::from_secs(second));
     let add = |batcher: &mut Batcher, now, number: u8| {
         let request = admitted(put(number, "a", &"v".repeat(15_000)));
         batcher.add(now, Source::Window(Ticket(number.into())), request, AT)
@@ -509,8 +511,8 @@ fn a_sender_of_small_requests_gets_as_many_bytes_per_round_but_only_within_one_b
 #[test]
 fn a_backup_passes_on_only_a_part_of_a_peers_flood() {
     use crate::pipeline::demand::timers::{Excuse, Path, RequestTimers};
-    let (mut batcher, mut timers) =
-        (batcher_of(Limits::default()), RequestTimers::new(&Limits::default(), 4));
+    let mut batcher = batcher_of(Limits::default());
+    let mut timers = RequestTimers::new(&Limits::default(), 4);
     for number in 0..100 {
         let request = admitted(put(number, "a", &"v".repeat(100_000)));
         batcher.add(Time(0), Source::Peer(ReplicaId(3)), request, AT).unwrap();
@@ -544,8 +546,8 @@ fn a_busy_program_does_not_hide_an_overload_but_a_pause_is_none() {
 
 #[test]
 fn distant_instances_get_a_batch_per_round_of_reports_while_their_pipeline_has_room() {
-    let (mut batcher, at) =
-        (batcher_of(Limits::default()), |ms| START.now.plus(Duration::from_millis(ms)));
+    let mut batcher = batcher_of(Limits::default());
+    let at = |ms| START.now.plus(Duration::from_millis(ms));
     batcher.set_round_trip(Duration::from_millis(100));
     enqueue(&mut batcher, 1);
     assert_eq!(next(&mut batcher), Some(1));

@@ -50,7 +50,8 @@ impl Rig {
         let batch = |number| Batch { time: GENESIS, items: vec![item(put(number, "a", "v"))] };
         rig.decide(1, (1..=4).map(batch).collect());
         for peer in 1..4 {
-            let (domain, answers) = (super::config().domain, vec![None]);
+            let domain = super::config().domain;
+            let answers = vec![None];
             let report = outcome::report(&domain, &signer(peer), ReplicaId(peer), Slot(1), answers);
             rig.handle(Input::Deliver(verified(peer, Message::Report(report))));
         }

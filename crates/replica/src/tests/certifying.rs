@@ -170,7 +170,8 @@ fn proof_by(signers: &[u16], like: &Cosign, head: Head) -> Arc<ExecProof> {
 
 #[test]
 fn a_collectors_proof_also_certifies_if_it_comes_before_the_slot() {
-    let (mut early, (mut late, own)) = (certifier(), opened());
+    let mut early = certifier();
+    let (mut late, own) = opened();
     let proof = proof_by(&[1, 2, 3], &own, own.head);
     assert!(early.keep_proof(proof.clone()));
     assert!(early.take_proof().unwrap().is_none());

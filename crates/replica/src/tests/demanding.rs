@@ -27,7 +27,8 @@ pub(super) fn started_on(log: &[LogItem]) -> Replica<Engine> {
     let signer = VoteSigner::Mac { keyring: keyring(), replica: config.me };
     let engine = OrderingConfig::new(config.me, config.committee, config.domain.clone());
     let engine = Pbft::new(engine, signer.clone());
-    let (service, cosigner) = (Box::new(Kv), cosigner(1));
+    let service = Box::new(Kv);
+    let cosigner = cosigner(1);
     let mut replica = Replica::new(config, engine, service, signer, cosigner, verifier());
     let recovered = Recovered {
         records: Vec::new(),
@@ -106,12 +107,14 @@ fn a_primary_that_flaps_its_link_gets_requests_once_per_timeout_and_is_suspected
     let outcomes = Outcomes::new(config.clone(), signer);
     let log = Log::new(config.clone(), Box::new(Kv), cosigner(1), verifier());
     let facts = Facts { log: &log, unreachable: &BTreeSet::new(), votes: true };
-    let (mut demand, primary) = (Demand::new(config.clone()), ReplicaId(0));
+    let mut demand = Demand::new(config.clone());
+    let primary = ReplicaId(0);
     demand.enter(Time(0), View(0), primary, primary, true, &mut Effects::new());
     demand.submit_own(Time(0), [Arc::new(put(1, "a", "v"))], facts, &mut Effects::new());
     let steps = [(1, true), (2, true), (3, true), (4, false), (5, false), (6, false)];
     let steps = steps.map(|(quarters, flaps)| {
-        let (now, mut out) = (Time(0).plus(config.limits.request_timeout * quarters / 4), vec![]);
+        let now = Time(0).plus(config.limits.request_timeout * quarters / 4);
+        let mut out = vec![];
         if flaps {
             demand.on_link_up(now, primary, facts, &mut out);
         }
@@ -171,7 +174,8 @@ fn a_proposer_has_a_budget_unless_more_than_f_peers_run_an_older_release() {
         let config = Arc::new(config());
         let log = Log::new(config.clone(), Box::new(Kv), cosigner(0), verifier());
         let facts = Facts { log: &log, unreachable: &BTreeSet::new(), votes: true };
-        let (mut demand, out) = (Demand::new(config), &mut Effects::new());
+        let mut demand = Demand::new(config);
+        let out = &mut Effects::new();
         demand.enter(Time(1), View(0), ReplicaId(0), ReplicaId(0), true, out);
         (1..4).for_each(|peer| demand.on_peer_release(ReplicaId(peer), peer > older));
         let large = |number| Asked {
@@ -194,7 +198,8 @@ fn a_rejoining_replica_takes_only_a_few_requests() {
         let verified = verify_batch(&verifier(), &config().domain, inbound).pop().unwrap().unwrap();
         Submission { ticket: Ticket(number.into()), request: verified.message }
     };
-    let (mut submissions, mut refusals) = ((0..5).map(submission).collect(), Effects::new());
+    let mut submissions = (0..5).map(submission).collect();
+    let mut refusals = Effects::new();
     Demand::new(Arc::new(config())).refuse_excess(&mut submissions, &mut refusals);
     assert_eq!((submissions.len(), refusals.len()), (2, 3));
 }

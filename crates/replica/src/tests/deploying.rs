@@ -13,7 +13,8 @@ use quorate_proof::ChainRules;
 use quorate_types::{Acceptance, DEPLOY_PATH, Response};
 
 fn acceptance(replica: u16, deployment: u64, version_byte: u8, serial: u64) -> Request {
-    let (replica, version) = (ReplicaId(replica), digest(version_byte));
+    let replica = ReplicaId(replica);
+    let version = digest(version_byte);
     let signature = Signature([0; 64]);
     let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
     let signer = VoteSigner::Mac { keyring: keyring(), replica };
@@ -34,7 +35,8 @@ impl Fixture {
     }
 
     fn order(&mut self, requests: &[Request]) -> Vec<(u16, Option<Digest>)> {
-        let (slot, items) = (self.0.record().slot, requests.iter().cloned().map(item).collect());
+        let slot = self.0.record().slot;
+        let items = requests.iter().cloned().map(item).collect();
         let time = UnixMillis(GENESIS.0 + 10 * (1 + slot.0));
         let slot = Ordered::new(slot.next(), Some(Arc::new(Batch { time, items })));
         let calls = self.0.calls(&slot);

@@ -82,7 +82,8 @@ fn wrong_expired_repeated_and_missing_approvals_decide_nothing() {
 
 #[test]
 fn one_request_decides_although_its_salt_is_spent() {
-    let (first, other) = (approved(&policy(), &[]), approved(&policy(), &[1]));
+    let first = approved(&policy(), &[]);
+    let other = approved(&policy(), &[1]);
     let decoy = Request { fields: Vec::new(), ..put(1, "a", "1") };
     let mut execution = genesis();
     let end =
@@ -103,7 +104,8 @@ fn one_request_decides_although_its_salt_is_spent() {
 fn a_log_with_two_end_slots_replays_from_every_slot() {
     let first = approved(&policy(), &[]);
     let second = approved(&first.next.check(&policy()).unwrap()[0], &[]);
-    let (mut execution, mut followers) = (genesis(), vec![genesis()]);
+    let mut execution = genesis();
+    let mut followers = vec![genesis()];
     let (mut recorder, _) = recorder(&execution);
     for request in [request(&first, 1), put(2, "a", "1"), request(&second, 3), put(4, "a", "2")] {
         let items = recorder.record(slot(&mut execution, 1, &[request])).items;
@@ -113,8 +115,10 @@ fn a_log_with_two_end_slots_replays_from_every_slot() {
             follower.roll_back(before);
             assert_eq!(follower.replay_slot(&items).unwrap().record, *execution.record());
         }
-        let (state, replay) = (execution.state().clone(), execution.replay().map().clone());
-        let (record, signatures) = (*execution.record(), execution.signatures());
+        let state = execution.state().clone();
+        let replay = execution.replay().map().clone();
+        let record = *execution.record();
+        let signatures = execution.signatures();
         followers.push(
             Execution::restore(Box::new(Kv), rules(), record, state, replay, signatures).unwrap(),
         );
@@ -185,8 +189,8 @@ fn both_halves_replay_the_log_and_keep_their_own_keys() {
             ExecutionRules { epochs, policy: parent.digest(), ..rules() },
         )
     };
-    let (chain, writes) =
-        (PolicyChain::of(parent.clone()).unwrap(), [put(1, "k1", "1"), put(2, "k0", "1")]);
+    let chain = PolicyChain::of(parent.clone()).unwrap();
+    let writes = [put(1, "k1", "1"), put(2, "k0", "1")];
     let mut execution = start(chain.clone());
     let end = recorder(&execution).0.record(slot(
         &mut execution,

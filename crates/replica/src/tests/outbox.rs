@@ -108,7 +108,8 @@ proptest! {
     #[test]
     fn a_result_with_any_other_byte_is_refused(at: prop::sample::Index, byte: u8, inserts: bool) {
         let valid = result(Vouched::Confirmed, "aa");
-        let (mut body, at) = (valid.body.to_vec(), at.index(valid.body.len()));
+        let mut body = valid.body.to_vec();
+let at = at.index(valid.body.len());
         body.splice(at..at + usize::from(!inserts), [byte]);
         let is_same = body == valid.body;
         prop_assert_eq!(admits(Request { body: body.into(), ..valid }), is_same);
@@ -322,7 +323,8 @@ fn a_refusal_counts_only_once_it_has_lasted_for_a_round() {
     let mut turns = Vec::new();
     for second in 0..800 {
         // This clock puts the replica's second turn right after its first.
-        let (now, clock) = (at_second(second), UnixMillis((second + 135) * 1_000));
+        let now = at_second(second);
+        let clock = UnixMillis((second + 135) * 1_000);
         match sender.step(now, clock, &everyone())[..] {
             [OutboxRequest::Fetch(..)] => {
                 turns.push(second);
@@ -369,7 +371,8 @@ fn attempts_with(
 ) -> (Option<usize>, CallSender) {
     let mut sender = sender_after(in_turn(0), 200, &one_call());
     let options = CallOptions::of(&Response::new(200).with_field(option.0, option.1)).unwrap();
-    let (alone, mut now) = (Tally::new(committee()), Time(0));
+    let alone = Tally::new(committee());
+    let mut now = Time(0);
     for (count, status) in (1..).zip(statuses) {
         now = now.plus(Duration::from_secs(900));
         let clock = Moment::from(now).clock;

@@ -60,8 +60,11 @@ fn an_answer_that_depends_on_an_unexecuted_call_does_not_count() {
         let reports = (0..).zip(answers).map(|(reporter, answers)| unsigned(reporter, answers));
         outcome::results(&Outcome { slot: Slot(3), reports: reports.collect() }, committee, rules)
     };
-    let (both, second, none) = ([Some(1), Some(2)], [None, Some(2)], [None, None]);
-    let (silent, answered) = ([Agreed::Silent; 2], [Agreed::Silent, Agreed::Answer(digest(2))]);
+    let both = [Some(1), Some(2)];
+    let second = [None, Some(2)];
+    let none = [None, None];
+    let silent = [Agreed::Silent; 2];
+    let answered = [Agreed::Silent, Agreed::Answer(digest(2))];
     // A Byzantine replica hides its first answer, and confirms the second.
     let three = Committee::new(3, FaultModel::Hybrid).unwrap();
     assert_eq!(results(&[both, second], three, ChainRules::NEWEST), silent);
@@ -94,7 +97,8 @@ fn fewer_than_all_unequal_or_silent_reports_are_not_unanimous() {
         let reports: Vec<_> = (0..4).zip(answers).map(|(r, it)| unsigned(r, it)).collect();
         outcome::unanimous(reports.iter(), committee())
     };
-    let (one, two) = (&[Some(1)][..], &[Some(2)][..]);
+    let one = &[Some(1)][..];
+    let two = &[Some(2)][..];
     assert!(all([one, one, one, one]).is_some());
     assert!(all([one, one, one, two]).is_none());
     assert!(all([&[None], &[None], &[None], &[None]]).is_none());
@@ -107,7 +111,8 @@ fn fewer_than_all_unequal_or_silent_reports_are_not_unanimous() {
 #[test]
 fn an_answer_is_kept_for_a_while_after_its_slot_is_certified() {
     let mut outcomes = outcomes(128);
-    let (report, answers) = (unsigned(0, &[Some(1)]), vec![Some(Response::new(200))]);
+    let report = unsigned(0, &[Some(1)]);
+    let answers = vec![Some(Response::new(200))];
     outcomes.restore(Record::<u8>::Report { report, answers }, Slot(0));
     let slot = Slot(3);
     let ask = Message::<u8>::AskAnswer { slot, digest: digest(1) };
@@ -124,7 +129,8 @@ fn the_first_outcome_for_a_slot_counts_however_far_ahead_it_came() {
         let reports = (0..).zip(answers).map(|(replica, answer)| unsigned(replica, &[answer]));
         Outcome { slot: Slot(3), reports: reports.collect() }
     };
-    let (first, second) = (outcome([Some(1), Some(1), Some(2)]), outcome([None; 3]));
+    let first = outcome([Some(1), Some(1), Some(2)]);
+    let second = outcome([None; 3]);
     let mut outcomes = outcomes(1);
     outcomes.on_decided(Slot(4), &holding(&first), Slot(0));
     outcomes.on_decided(Slot(5), &holding(&second), Slot(0));
@@ -184,7 +190,8 @@ fn two_reports_of_one_replica_about_one_slot_convict_it_and_nobody_else() {
         let check = |claims: &[Claim]| verifier.check(claims);
         is_valid_double_report(&domain, ReplicaId(accused), pair, check)
     };
-    let (first, second) = (report(2, 1), report(2, 2));
+    let first = report(2, 1);
+    let second = report(2, 2);
     let accusation = outcome::charge(&first, &second);
     assert_eq!((accusation.replica, accusation.charge), (ReplicaId(2), "double-report"));
     assert!(holds(2, &first, &second));

@@ -16,7 +16,8 @@ use quorate_types::{Index, StableCertificate};
 
 /// The signatures up to the end of each slot, by size.
 fn seals(log: &[LogItem]) -> Vec<(u64, Signatures)> {
-    let (mut size, mut signatures) = (1, Signatures::NONE);
+    let mut size = 1;
+    let mut signatures = Signatures::NONE;
     let mut seals = Vec::new();
     for slot in by_slot(log[1..].to_vec()) {
         size += slot.len() as u64;
@@ -31,7 +32,7 @@ fn pruned(log: &[LogItem], below: usize) -> Vec<LogItem> {
     let mut log = log.to_vec();
     for (index, item) in log.iter_mut().enumerate().take(below) {
         item.exchange = None;
-        item.opening = item.opening.filter(|_| index + 1 == below);
+        item.opening = if index + 1 == below { item.opening } else { None };
     }
     log
 }
@@ -40,7 +41,8 @@ fn pruned(log: &[LogItem], below: usize) -> Vec<LogItem> {
 fn log() -> (Vec<LogItem>, Arc<StableCertificate>) {
     let mut execution = execution();
     let (mut recorder, genesis) = recorder(&execution);
-    let (mut log, mut last) = (vec![genesis], None);
+    let mut log = vec![genesis];
+    let mut last = None;
     for n in 0..8 {
         let created = GENESIS.0 / 1000 + 1;
         let second = if n % 2 == 0 { signed(2 * n + 1, created) } else { put(2 * n + 1, "b", "2") };
@@ -163,7 +165,8 @@ fn a_peer_that_pruned_less_continues_with_exchanges_after_its_next_seal() {
 #[test]
 fn a_false_seal_and_a_target_without_a_seal_are_refused() {
     let (log, certificate) = log();
-    let (seals, held) = (seals(&log), pruned(&log, 9));
+    let seals = seals(&log);
+    let held = pruned(&log, 9);
     let mut fetching = Fetching::new(&log, &certificate);
     let (peer, question) = fetching.syncer.next_request().unwrap();
     let Some(Sync::Entries(entries)) = serve(&held, &seals[3..], &question) else { panic!() };

@@ -17,7 +17,8 @@ fn completed(mut request: Request) -> Request {
 
 #[test]
 fn a_request_names_its_signer_exactly_if_the_chain_has_that_rule() {
-    let (unnamed, named) = (signed(1, 0), completed(signed(1, 0)));
+    let unnamed = signed(1, 0);
+    let named = completed(signed(1, 0));
     assert!(is_admitted(RequestRules::V1, &named) && !is_admitted(RequestRules::V1, &unnamed));
     assert!(is_admitted(RequestRules::None, &unnamed) && !is_admitted(RequestRules::None, &named));
 

@@ -25,8 +25,10 @@ fn numbered(number: u8) -> Request {
 impl Backup {
     /// Each request has a number, and the peer that sent it, if any.
     fn with(requests: impl IntoIterator<Item = (u8, Option<u16>)>) -> Self {
-        let (limits, now) = (Limits::default(), Time(0));
-        let (timers, mut batcher) = (RequestTimers::new(&limits, 4), Batcher::new(limits));
+        let limits = Limits::default();
+        let now = Time(0);
+        let timers = RequestTimers::new(&limits, 4);
+        let mut batcher = Batcher::new(limits);
         for (number, peer) in requests {
             let source = peer
                 .map_or(Source::Gateway(Ticket(number.into())), |id| Source::Peer(ReplicaId(id)));

@@ -34,7 +34,8 @@ fn call(index: Index) -> Call {
 /// The driver answers an operator's acceptance itself, so an answer does not imply an execution.
 #[test]
 fn an_unreachable_instance_is_lost_only_if_it_has_executed_something() {
-    let (log, calls) = (TwoWrites((&config()).into()), [Index(1), Index(2)].map(call));
+    let log = TwoWrites((&config()).into());
+    let calls = [Index(1), Index(2)].map(call);
     for has_executed in [false, true] {
         let mut tracker = InstanceTracker::new(HarmlessReads::All);
         let mut served = tracker.begin_slot(Slot(1), &calls);
@@ -52,7 +53,8 @@ fn an_unreachable_instance_is_lost_only_if_it_has_executed_something() {
 
 #[test]
 fn an_instance_whose_call_was_withheld_only_lags() {
-    let (log, calls) = (TwoWrites((&config()).into()), [Index(1), Index(2)].map(call));
+    let log = TwoWrites((&config()).into());
+    let calls = [Index(1), Index(2)].map(call);
     let mut tracker = InstanceTracker::new(HarmlessReads::All);
     let mut served = tracker.begin_slot(Slot(1), &calls);
     tracker.mark_executed();
@@ -75,9 +77,11 @@ fn only_a_read_that_promises_to_change_nothing_may_go_unanswered() {
         (&HarmlessReads::All, "PUT", "/report", false, true),
         (&HarmlessReads::None, "GET", "/poll", true, true),
     ] {
-        let (mut tracker, mut calls) = (InstanceTracker::new(rule.clone()), [call(Index(1))]);
+        let mut tracker = InstanceTracker::new(rule.clone());
+        let mut calls = [call(Index(1))];
         let request = Arc::make_mut(&mut calls[0].request);
-        (request.method, request.path) = (method.to_owned(), path.to_owned());
+        request.method = method.to_owned();
+        request.path = path.to_owned();
         assert_eq!(tracker.waits_longer(request), waits_longer, "{rule:?} {method} {path}");
         let mut served = tracker.begin_slot(Slot(1), &calls);
         tracker.on_no_answer(&mut served, &calls[0], CallFailure::Late);

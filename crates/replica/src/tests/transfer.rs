@@ -213,7 +213,8 @@ fn a_state_is_assembled_from_stored_slots_and_from_pieces() {
     };
     assert_eq!(installed.signatures, written.signatures());
     let Snapshot { certificate, service, replay, signatures, .. } = *installed;
-    let (rules, record) = (ExecutionRules::from(&config()), certificate.record);
+    let rules = ExecutionRules::from(&config());
+    let record = certificate.record;
     let restored = Execution::restore(Box::new(Kv), rules, record, service, replay, signatures);
     assert_eq!(restored.unwrap().record(), written.record());
 }
@@ -287,7 +288,8 @@ fn a_peer_without_a_snapshot_is_skipped_at_once() {
 /// Returns a transfer that has stored the log up to a snapshot, and the peer that offered it.
 fn fetching_state(me: ReplicaId) -> (Syncer, ReplicaId) {
     let (log, last, _) = written(8);
-    let (certificate, own) = (certified(&last), frontier(&log[..1]));
+    let certificate = certified(&last);
+    let own = frontier(&log[..1]);
     let mut syncer = Syncer::new(me, committee(), 4);
     assert!(syncer.begin(certificate.clone(), &own));
     let (peer, _) = syncer.next_request().unwrap();
@@ -346,7 +348,8 @@ fn a_target_that_nobody_holds_is_given_up_after_one_round() {
 fn a_transfer_that_no_peer_can_continue_is_aborted() {
     let (log, last, _) = written(8);
     let (_, older, _) = written(4);
-    let (newer, older) = (certified(&last), certified(&older));
+    let newer = certified(&last);
+    let older = certified(&older);
     let mut syncer = Syncer::new(ReplicaId(0), committee(), 4);
     let own = frontier(&log[..1]);
     assert!(syncer.begin(newer.clone(), &own));

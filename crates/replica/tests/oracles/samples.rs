@@ -169,7 +169,8 @@ fn engine() -> Vec<Body<Batch>> {
 
 fn group_record() -> Arc<quorate_crypto::ProvenRecord> {
     use quorate_types::{EntryFacts, Proven};
-    let (request, time) = (Request::clone(&request()), UnixMillis(5));
+    let request = Request::clone(&request());
+    let time = UnixMillis(5);
     let facts =
         EntryFacts { index: Index(1), epoch: Epoch(0), time, state: DIGEST, salt: request.salt };
     let answer = Proven { response: Response::new(200), facts, proof: "proof".to_owned() };
@@ -178,10 +179,13 @@ fn group_record() -> Arc<quorate_crypto::ProvenRecord> {
 
 fn sync() -> Vec<Sync> {
     let exchange = Exchange { request: request(), response: Response::new(201) };
-    let (entry, exchange) = ("quorate-exchange/1\n".into(), Some(exchange));
+    let entry = "quorate-exchange/1\n".into();
+    let exchange = Some(exchange);
     let opening = Opening { slot: Slot(2), service: DIGEST, table: DIGEST, engine: DIGEST };
     let item = LogItem { entry, exchange, opening: Some(opening) };
-    let (slot, map, from) = (Slot(2), StateMap::Replay, quorate_service::Cursor::START);
+    let slot = Slot(2);
+    let map = StateMap::Replay;
+    let from = quorate_service::Cursor::START;
     vec![
         Sync::AskCertificate,
         Sync::Certificate(certificate()),

@@ -272,7 +272,8 @@ fn a_replay_goes_on_if_no_holder_answers() {
 
 #[test]
 fn more_parts_are_in_flight_while_answers_are_quick() {
-    let (mut window, mut now) = (window::Window::new(4), 0);
+    let mut window = window::Window::new(4);
+    let mut now = 0;
     let asked = (0..).zip([9, 9, 9, 9, 600, 600, 600, 600]).map(|(part, delay)| {
         let count = std::iter::from_fn(|| window.next(now, part * PART_BYTES, u64::MAX)).count();
         now += delay;

@@ -49,7 +49,8 @@ impl Drain {
         if sample.bytes == 0 || sample.time < SAMPLE_TIME {
             return;
         }
-        (self.began, self.samples) = ((committed_at, ordered_bytes), self.samples + 1);
+        self.began = (committed_at, ordered_bytes);
+        self.samples += 1;
         self.is_known |= self.rate.bytes > 0 && !sample.is_higher_than(self.rate);
         let kept = if self.is_known { self.rate } else { Rate::default() };
         self.rate = Rate {
@@ -79,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_rate_is_known_only_once_it_has_stopped_growing() {
-        let (mut drain, mut ordered) = (Drain::new(Time(0), 0), 0);
+        let mut drain = Drain::new(Time(0), 0);
+        let mut ordered = 0;
         let times = [(1, 1_000), (2, 2_000), (3, 4_000), (4, 4_000)].map(|(second, bytes)| {
             ordered += bytes;
             drain.learn(Time(0).plus(Duration::from_secs(second)), ordered);

@@ -45,7 +45,8 @@ impl EvenBatches {
     /// instances busy while a batch lingers. There is none unless two such batches can be filled.
     pub(super) fn items_max(&self, parts: usize, limits: &Limits) -> Option<usize> {
         let fitting = limits.linger.as_nanos().checked_div(self.time_per_call.as_nanos())?;
-        let (fitting, clients) = (usize::try_from(fitting).ok()?, *self.waiting.iter().max()?);
+        let fitting = usize::try_from(fitting).ok()?;
+        let clients = *self.waiting.iter().max()?;
         let least = limits.even_batch_items_min.max(fitting);
         let part = clients.div_ceil(parts).max(limits.even_batch_items_min / 2).max(fitting);
         (clients.div_ceil(2) >= least).then_some(part)

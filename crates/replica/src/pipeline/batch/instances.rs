@@ -89,12 +89,15 @@ impl InstanceTurns {
                 self.report_time = smooth(self.report_time, now.since(answered_at));
                 self.slot_time = smooth(self.slot_time, now.since(self.awaited_since));
             }
-            (self.awaited_since, self.has_lone_outcome) = (now, false);
+            self.awaited_since = now;
+            self.has_lone_outcome = false;
         }
-        (self.backlog, self.since_proposed) = (backlog, now.since(self.proposed_at));
+        self.backlog = backlog;
+        self.since_proposed = now.since(self.proposed_at);
         if !proposer.has_requests {
             self.turn = Turn::Open;
-        } else if let (Turn::Open, Some(Backlog { first, last, .. })) = (self.turn, backlog)
+        } else if matches!(self.turn, Turn::Open)
+            && let Some(Backlog { first, last, .. }) = backlog
             && first < last
         {
             self.turn = Turn::After(last);
@@ -146,7 +149,8 @@ impl InstanceTurns {
     /// Notes a batch with requests. `is_whole` says that the rest waits for the next turn.
     pub(super) fn on_proposed(&mut self, now: Time, is_whole: bool) {
         self.turn = if is_whole { Turn::Open } else { Turn::Had };
-        (self.proposed_at, self.since_proposed) = (now, Duration::ZERO);
+        self.proposed_at = now;
+        self.since_proposed = Duration::ZERO;
     }
 
     pub(super) fn on_lone_outcome(&mut self) {

@@ -80,7 +80,8 @@ impl TurnQueue {
             let [current, before] =
                 if sender <= self.served { [0, current] } else { [current, before] };
             self.largest = [current.max(weight), before];
-            (self.served, self.turn_bytes) = (sender, current.max(weight).max(before));
+            self.served = sender;
+            self.turn_bytes = current.max(weight).max(before);
         }
         self.turn_bytes -= weight;
     }

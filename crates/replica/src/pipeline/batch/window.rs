@@ -124,7 +124,8 @@ impl Window {
 
     /// The requests that cannot be released in time, and that no peer has seen.
     pub(super) fn find_late(&self, now: Time, all: &AllWaiting) -> Vec<Arc<Request>> {
-        let (mut late, mut bytes_ahead) = (Vec::new(), 0);
+        let mut late = Vec::new();
+        let mut bytes_ahead = 0;
         for waiting in self.held.values().filter_map(|id| all.get(id)) {
             let waited = now.since(waiting.arrived_at);
             if waiting.hold == Hold::Unsent && self.is_late(waited, bytes_ahead) {
@@ -155,7 +156,9 @@ impl Window {
             first.remove();
             self.held_bytes -= waiting.admitted.weight();
             self.budget.charge(now, waiting.admitted.weight(), &mut waiting.forwarded);
-            (waiting.hold, waiting.since, waiting.slots) = (Hold::Released, now, slots);
+            waiting.hold = Hold::Released;
+            waiting.since = now;
+            waiting.slots = slots;
             released.push((waiting.asked(), waiting.arrived_at < now));
         }
         if self.held.is_empty() {

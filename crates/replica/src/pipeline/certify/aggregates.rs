@@ -51,7 +51,8 @@ impl Aggregates {
 
     /// Returns a sum for a new certificate, and forgets everything up to its slot.
     pub(super) fn settle(&mut self, certificate: &StableCertificate) -> Option<Arc<Sum>> {
-        let (slot, size) = (certificate.slot(), certificate.head.size);
+        let slot = certificate.slot();
+        let size = certificate.head.size;
         let shares = certificate
             .cosignatures
             .iter()

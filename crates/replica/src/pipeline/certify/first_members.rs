@@ -28,13 +28,19 @@ pub(super) struct FirstMembers {
 impl FirstMembers {
     /// Returns `None` if the members are the same, or too few of them remain.
     pub(super) fn of(config: &Config) -> Option<Box<Self>> {
-        let policies = &config.epochs.as_ref().filter(|_| !config.committee.has_sites())?.policies;
-        let (first, newest) = (policies.first(), policies.newest());
+        if config.committee.has_sites() {
+            return None;
+        }
+        let policies = &config.epochs.as_ref()?.policies;
+        let first = policies.first();
+        let newest = policies.newest();
         let ids = crate::epochs::staying(newest, first);
         let is_useful = first.origin_text() == newest.origin_text()
             && first.witnesses() != newest.witnesses()
             && is_quorum(first, ids.values().copied());
-        let (absent, held, timed) = Default::default();
+        let absent = Default::default();
+        let held = Default::default();
+        let timed = Default::default();
         is_useful.then(|| Box::new(Self { policy: first.clone(), ids, absent, held, timed }))
     }
 

@@ -47,7 +47,8 @@ impl Overload {
         // Other gateways may have begun to refuse earlier.
         let has_rate = self.current.time >= deadline / 2;
         let previous = if has_rate { Some(self.current) } else { self.last.or(self.previous) };
-        let (refused_at, doublings) = (self.refused_at, self.doublings);
+        let refused_at = self.refused_at;
+        let doublings = self.doublings;
         *self = Self { refused_at, doublings, previous, best: previous, ..Self::default() };
     }
 
@@ -65,7 +66,8 @@ impl Overload {
             if rate.exceeds(100, best) {
                 self.best = Some(rate);
             }
-            (self.last, self.deadlines) = (Some(rate), self.deadlines.saturating_add(1));
+            self.last = Some(rate);
+            self.deadlines = self.deadlines.saturating_add(1);
             self.is_overdue |= self.deadlines >= 1 << self.doublings || !rate.exceeds(50, best);
         }
         self.is_overdue

@@ -91,7 +91,8 @@ pub(crate) struct LateRequests {
 impl LateRequests {
     fn pass_on(&mut self, waiting: &mut Waiting, progress: OrderProgress) {
         if waiting.peer.is_some() && waiting.escalations == 0 {
-            (waiting.slots, waiting.relayed_after) = (progress.slots, progress.arrivals);
+            waiting.slots = progress.slots;
+            waiting.relayed_after = progress.arrivals;
         }
         let requests = if waiting.is_own() { &mut self.to_all } else { &mut self.to_proposer };
         requests.push(waiting.asked());
@@ -171,7 +172,8 @@ impl RequestTimers {
     }
 
     fn set_doublings(&mut self, now: Time, doublings: u32, batcher: &mut Batcher) {
-        (self.doublings, self.slow_at) = (doublings.min(DOUBLINGS_MAX), now);
+        self.doublings = doublings.min(DOUBLINGS_MAX);
+        self.slow_at = now;
         // Distance does not count here, or a proposer could backdate further.
         batcher.set_extra_age(self.configured * ((1 << self.doublings) - 1));
     }
@@ -218,7 +220,8 @@ impl RequestTimers {
         if std::mem::take(&mut waiting.is_behind)
             && let Some(slots) = slots
         {
-            (waiting.since, waiting.slots) = (waiting.since.max(self.silent_since), slots);
+            waiting.since = waiting.since.max(self.silent_since);
+            waiting.slots = slots;
         }
         let is_half_over = self.waited(now, waiting.since) >= timeout / 2;
         if excuse.is_total || waiting.is_excused(excuse.backlog, is_half_over) {
@@ -244,7 +247,8 @@ impl RequestTimers {
         excuse: Excuse,
         path: Path,
     ) -> LateRequests {
-        let (progress, oldest) = (batcher.progress(), oldest_of_each_sender(batcher));
+        let progress = batcher.progress();
+        let oldest = oldest_of_each_sender(batcher);
         let is_overtaken = |waiting: &Waiting| {
             waiting.peer.is_none() && (waiting.arrival < progress.newest_own || path == Path::Peers)
         };
@@ -307,7 +311,8 @@ impl RequestTimers {
             if waited >= due && (waiting.is_own() || waiting.escalations == 0) {
                 if waiting.peer.is_some() && waiting.escalations == 0 && waited >= timeout {
                     // The proposer may never have seen it.
-                    (waiting.since, waited) = (now, Duration::ZERO);
+                    waiting.since = now;
+                    waited = Duration::ZERO;
                 }
                 late.pass_on(waiting, progress);
             }
@@ -327,8 +332,8 @@ fn relayed_bytes(batcher: &Batcher) -> BTreeMap<Sender, usize> {
 }
 
 fn oldest_of_each_sender(batcher: &Batcher) -> BTreeMap<Sender, u64> {
-    let (owed, mut oldest) =
-        (batcher.waiting().filter(|waiting| waiting.is_owed()), BTreeMap::new());
+    let owed = batcher.waiting().filter(|waiting| waiting.is_owed());
+    let mut oldest = BTreeMap::new();
     for (sender, arrival) in owed.flat_map(Waiting::senders) {
         let known = oldest.entry(sender).or_insert(arrival);
         *known = arrival.min(*known);
@@ -339,7 +344,8 @@ fn oldest_of_each_sender(batcher: &Batcher) -> BTreeMap<Sender, u64> {
 /// The time that links need for large requests. Only timed ones count, so that a peer's queue
 /// gives the proposer no time.
 pub(crate) fn extra_timeout<'a>(timed: impl Iterator<Item = &'a Waiting>) -> Duration {
-    let (mut bytes, mut longest) = (0_usize, Duration::ZERO);
+    let mut bytes = 0_usize;
+    let mut longest = Duration::ZERO;
     for waiting in timed {
         bytes = bytes.saturating_add(waiting.admitted.weight());
         longest = longest.max(transfer_time(waiting.admitted.weight(), waiting.views));

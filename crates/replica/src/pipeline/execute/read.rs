@@ -13,7 +13,9 @@ impl Execution {
         calls: &[Call],
         given: Vec<Option<Response>>,
     ) -> Vec<Option<(Response, Digest)>> {
-        let (before, mut given, mut bytes) = (self.state.clone(), given.into_iter(), 0);
+        let before = self.state.clone();
+        let mut given = given.into_iter();
+        let mut bytes = 0;
         let read = |call: &Call| {
             let response = match self.rules.has_instances {
                 _ if bytes >= BODIES_BYTES_MAX => return None,

@@ -79,7 +79,8 @@ impl World {
             machine.process.greeted_by.clear();
         }
         if machine.process.action() == StartAction::Begin || careless && all_greet {
-            (machine.votes, machine.began) = (true, machine.began + 1);
+            machine.votes = true;
+            machine.began += 1;
         }
         if machine == self.machines[usize::from(to)] {
             return None;
@@ -106,7 +107,8 @@ impl World {
 
     /// The next states without a fault, and with one.
     fn next(&self, careless: bool) -> [Vec<Self>; 2] {
-        let (mut next, mut faults) = (Vec::new(), Vec::new());
+        let mut next = Vec::new();
+        let mut faults = Vec::new();
         let sent = self.sent.iter().filter(|(_, to, _)| !self.votes(*to));
         next.extend(sent.filter_map(|&(from, to, it)| self.delivered(from, to, it, careless)));
         let add = |to: &mut Vec<Self>, step: &dyn Fn(&mut Self)| {
