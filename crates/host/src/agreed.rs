@@ -120,7 +120,8 @@ impl PreparedCommand {
 
     /// Writes the Java agent into the modules' folder, which the program sees at `seen`.
     pub(super) fn with_java_agent(mut self, folder: &Path, seen: &Path) -> io::Result<Self> {
-        let (name, path) = ("JAVA_TOOL_OPTIONS", path_text(&seen.join(JAVA_AGENT)));
+        let name = "JAVA_TOOL_OPTIONS";
+        let path = path_text(&seen.join(JAVA_AGENT));
         if path.contains(['=', '"']) {
             return Err(io::Error::other("Java cannot load an agent from a path with = or \""));
         }
@@ -331,7 +332,8 @@ impl NodeQuotes {
 /// Prepends `value` to each assignment to the variable `name` in a command line. This works because
 /// the shell joins adjacent strings, however they are quoted.
 fn prepend_to_variable(command: &str, name: &str, value: &str, separator: &str) -> String {
-    let (mut result, mut rest) = (String::new(), command);
+    let mut result = String::new();
+    let mut rest = command;
     let assignment = format!("{name}=");
     while let Some(at) = rest.find(&assignment) {
         let (before, after) = rest.split_at(at + assignment.len());
@@ -382,8 +384,8 @@ mod tests {
     #[test]
     fn every_file_of_the_modules_is_embedded() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("agreed");
-        let (mut folders, mut found) =
-            (Vec::from(["python", "node", "ruby"].map(|it| root.join(it))), Vec::new());
+        let mut folders = Vec::from(["python", "node", "ruby"].map(|it| root.join(it)));
+        let mut found = Vec::new();
         while let Some(folder) = folders.pop() {
             for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
                 let is_source =
@@ -404,7 +406,8 @@ mod tests {
 
     #[test]
     fn the_programs_secret_is_private_and_differs_from_the_replicas_secret() {
-        let (folder, (keys_dir, agreed)) = (tempfile::tempdir().unwrap(), agreed());
+        let folder = tempfile::tempdir().unwrap();
+        let (keys_dir, agreed) = agreed();
         // The second start finds the files of the first.
         for _ in 0..2 {
             agreed.prepare(folder.path(), "").unwrap();
@@ -418,7 +421,8 @@ mod tests {
 
     #[test]
     fn a_sequencers_program_gets_the_values_of_a_replicas_program() {
-        let (folder, (_keys, replica)) = (tempfile::tempdir().unwrap(), agreed());
+        let folder = tempfile::tempdir().unwrap();
+        let (_keys, replica) = agreed();
         let keys_dir = tempfile::tempdir().unwrap();
         let secret = read_program_secret(&replica.keys_dir).unwrap();
         save_program_secret(keys_dir.path(), &secret).unwrap();

@@ -121,7 +121,8 @@ impl BodyRules {
         self.0.iter().filter(|it| route::covers(&it.0.route, path)).fold(
             body,
             |body, (rule, finder)| {
-                let (mut parts, mut copied) = (Vec::new(), 0);
+                let mut parts = Vec::new();
+                let mut copied = 0;
                 for found in finder.find(&body).into_iter().filter(|it| it.len() <= VALUE_BYTES_MAX)
                 {
                     parts.extend([&body[copied..found.start], rule.with.as_bytes()]);
@@ -139,14 +140,16 @@ mod tests {
     use super::*;
 
     fn rules(route: &str, pattern: &str, with: &str) -> Result<BodyRules, String> {
-        let (is_json, pattern) = (pattern.starts_with('/'), Some(pattern.to_owned()));
+        let is_json = pattern.starts_with('/');
+        let pattern = Some(pattern.to_owned());
         let (text, json) = if is_json { (None, pattern) } else { (pattern, None) };
         BodyRules::new(&[BodyRule { route: route.into(), text, json, with: with.into() }])
     }
 
     #[test]
     fn only_short_matches_on_the_route_are_replaced() {
-        let (rules, long) = (rules("/a/*", r"(\d+)µs", "$1").unwrap(), "7".repeat(65));
+        let rules = rules("/a/*", r"(\d+)µs", "$1").unwrap();
+        let long = "7".repeat(65);
         let body = Bytes::from(format!("12µs {long}µs 3µs"));
         assert_eq!(rules.apply("/a/b", body.clone()), format!("$1µs {long}µs $1µs"));
         assert_eq!(rules.apply("/ab", body.clone()), body);

@@ -47,7 +47,8 @@ impl FakeInstance {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let received = Arc::new(Mutex::new(Received::default()));
-        let (behaviour, shared) = (Arc::new(behaviour), Arc::clone(&received));
+        let behaviour = Arc::new(behaviour);
+        let shared = Arc::clone(&received);
         tokio::spawn(async move {
             loop {
                 let (socket, _) = listener.accept().await.unwrap();

@@ -101,7 +101,10 @@ impl<'a> Scanner<'a> {
         depth: usize,
         found: &mut impl FnMut(usize, usize),
     ) -> Option<()> {
-        let first = self.peek().filter(|_| depth <= DEPTH_MAX)?;
+        if depth > DEPTH_MAX {
+            return None;
+        }
+        let first = self.peek()?;
         if !matches!(first, b'{' | b'[') {
             let token = self.token()?;
             if path.is_some_and(<[_]>::is_empty) {

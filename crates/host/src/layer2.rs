@@ -38,7 +38,8 @@ impl Unbatcher {
     /// Creates an unbatcher at genesis. Returns `None` if the policy has no layer 2.
     #[must_use]
     pub fn of(chain: &PolicyChain, rules: &CallRules) -> Option<Self> {
-        let (policy, epochs) = (chain.first(), rules.epochs.clone());
+        let policy = chain.first();
+        let epochs = rules.epochs.clone();
         let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
         let mut layer =
             ProgramLayer::new(rules.coverage.clone(), sequencers, policy.clone().into());
@@ -49,7 +50,8 @@ impl Unbatcher {
     /// Returns to genesis, when the instance does.
     pub(super) fn reset(&mut self) {
         self.layer.reset();
-        (self.next, self.unanswered) = (FIRST_INDEX, 0);
+        self.next = FIRST_INDEX;
+        self.unanswered = 0;
         self.decided.clear();
     }
 

@@ -85,7 +85,8 @@ pub(crate) fn has_connection(port: u16, inode: u64) -> bool {
 
 fn query_kernel(protocol: Protocol, port: Option<u16>) -> io::Result<Vec<Listener>> {
     let flags = SocketFlags::CLOEXEC;
-    let (family, kind) = (AddressFamily::NETLINK, SocketType::DGRAM);
+    let family = AddressFamily::NETLINK;
+    let kind = SocketType::DGRAM;
     let socket = socket_with(family, kind, flags, Some(netlink::SOCK_DIAG))?;
     let mut found = Vec::new();
     for family in [AddressFamily::INET, AddressFamily::INET6] {
@@ -113,7 +114,8 @@ fn diag_request(family: u8, protocol: Protocol, port: u16) -> [u8; 72] {
     message[..4].copy_from_slice(&72_u32.to_ne_bytes());
     message[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     message[6..8].copy_from_slice(&REQUEST_AND_DUMP.to_ne_bytes());
-    (message[16], message[17]) = (family, protocol.number);
+    message[16] = family;
+    message[17] = protocol.number;
     message[20..24].copy_from_slice(&protocol.states.to_ne_bytes());
     message[24..26].copy_from_slice(&port.to_be_bytes());
     message

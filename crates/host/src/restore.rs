@@ -271,7 +271,10 @@ impl<D: Disk> Restorer<D> {
     /// Returns whether a lost instance can try a version that the last attempt did not have.
     pub(super) fn has_new_version(&mut self) -> bool {
         let may_scan = self.tracker.is_lost() && self.layer2.is_none();
-        let Some(OwnProgram { schedule, .. }) = self.program.as_mut().filter(|_| may_scan) else {
+        if !may_scan {
+            return false;
+        }
+        let Some(OwnProgram { schedule, .. }) = self.program.as_mut() else {
             return false;
         };
         schedule.scan_ahead(&self.history).is_ok_and(|()| schedule.is_switch_due())
@@ -336,7 +339,8 @@ impl<D: Disk> Restorer<D> {
                 StateLoss::Differs | StateLoss::DiffersAfterLag(_) | StateLoss::Program(_)
             );
         self.instance.disconnect();
-        let (code, reason) = (loss.code(), loss);
+        let code = loss.code();
+        let reason = loss;
         let has_changed = self.publish();
         if matches!(loss, StateLoss::NotStarted) {
             return;
@@ -499,7 +503,8 @@ impl<D: Disk> Restorer<D> {
         logged: &Exchange,
         origin: ReplayOrigin,
     ) -> Result<Option<Difference>, StateLoss> {
-        let (index, is_read) = (call.index, is_read_only(&call.request));
+        let index = call.index;
+        let is_read = is_read_only(&call.request);
         if self.crashing.is_skipped(index) {
             if is_read {
                 self.note_passed(index, None);
@@ -708,7 +713,9 @@ impl<D: Disk> Restorer<D> {
         if self.is_replaced() {
             return self.mark_lost(&StateLoss::Replaced);
         }
-        if let (Some(snapshots), Some(snapshot)) = (&mut self.snapshots, fetched) {
+        if let Some(snapshots) = &mut self.snapshots
+            && let Some(snapshot) = fetched
+        {
             snapshots.keep(&snapshot);
             self.metrics.reset_replay_time();
         }
@@ -813,7 +820,8 @@ impl<D: Disk> Restorer<D> {
         // A batch of layer 2 has the timeout for each of its requests.
         if self.layer2.is_none() && factor > 1 && began.elapsed() > self.instance.call_timeout() {
             self.metrics.slow_calls.inc();
-            let (entry, ms) = (call.index.0, began.elapsed().as_millis());
+            let entry = call.index.0;
+            let ms = began.elapsed().as_millis();
             warn!(entry, ms, code = "copy-slow", "a slow request has delayed all others");
         }
         Ok(answer)
@@ -828,7 +836,9 @@ impl<D: Disk> Restorer<D> {
     /// Withholds a call or a save while the disk lacks its margin.
     fn check_margin(&mut self) -> Result<(), StateLoss> {
         let room = self.metrics.disk.check_before();
-        if let (Ok(_), Err(reason)) = (&self.room, &room) {
+        if self.room.is_ok()
+            && let Err(reason) = &room
+        {
             warn!(%reason, code = reason.code(), "the instance waits for room");
         }
         self.room = room;
@@ -859,7 +869,9 @@ impl<D: Disk> Restorer<D> {
         self.check_margin()?;
         // A replay waits for background work and timers too.
         let began = Instant::now();
-        if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
+        if let Some(program) = self.program.as_mut()
+            && self.layer2.is_none()
+        {
             if let Some(exit) = program.process.try_wait() {
                 return Err(StateLoss::Program(exit));
             }
@@ -880,7 +892,8 @@ impl<D: Disk> Restorer<D> {
                     self.history.item(index)?.exchange.iter().for_each(|it| layer2.observe(it));
                 }
                 let entry = layer2.begin(call);
-                let mut program = self.program.as_mut().filter(|_| entry.next_call().is_some());
+                let mut program =
+                    if entry.next_call().is_some() { self.program.as_mut() } else { None };
                 if let Some(program) = &mut program {
                     let prepared = program.prepare_call(&mut self.instance).await;
                     prepared.inspect_err(|_| _ = self.metrics.failures.inc())?;
@@ -900,7 +913,9 @@ impl<D: Disk> Restorer<D> {
             Ok(answer) => {
                 self.tracker.mark_executed();
                 self.metrics.add_replay_time(began.elapsed());
-                if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
+                if let Some(program) = self.program.as_mut()
+                    && self.layer2.is_none()
+                {
                     program.mark_called();
                 }
                 self.metrics.disk.check_after().and(Ok(answer))

@@ -159,7 +159,8 @@ impl<D: Disk> Worker<D> {
 
     /// Brings the instance in step, and executes the pending calls.
     async fn process(&mut self) -> Result<(), DriverGone> {
-        let (mut saved, mut has_restored) = (false, false);
+        let mut saved = false;
+        let mut has_restored = false;
         self.restorer.retry_program().await;
         loop {
             if self.queue.take_disk_lost() {
@@ -254,7 +255,8 @@ impl<D: Disk> Worker<D> {
     /// Pauses, and gives no answers to calls meanwhile. A new version of the program or a fetched
     /// state ends the pause, because it may fix the instance.
     async fn pause(&mut self, pause: Duration) -> Result<(), DriverGone> {
-        let (end, mut compared) = (Instant::now() + pause, self.metrics.checkpoints.subscribe());
+        let end = Instant::now() + pause;
+        let mut compared = self.metrics.checkpoints.subscribe();
         let adopted = compared.borrow().adopted;
         while !pause.is_zero() && !self.restorer.has_new_version() {
             tokio::select! {
@@ -269,7 +271,8 @@ impl<D: Disk> Worker<D> {
 
     /// Takes a snapshot. Calls wait meanwhile, each until its deadline.
     async fn save(&mut self) -> Result<(), DriverGone> {
-        let (restorer, queue) = (&mut self.restorer, &mut self.queue);
+        let restorer = &mut self.restorer;
+        let queue = &mut self.queue;
         let mut saving = std::pin::pin!(restorer.save());
         loop {
             tokio::select! {
@@ -282,7 +285,8 @@ impl<D: Disk> Worker<D> {
 
     /// Makes one attempt to catch up. Calls wait meanwhile, each until its deadline.
     async fn attempt(&mut self) -> Result<Result<(), StateLoss>, DriverGone> {
-        let (restorer, queue) = (&mut self.restorer, &mut self.queue);
+        let restorer = &mut self.restorer;
+        let queue = &mut self.queue;
         // All instances switch at the same position, so no other one answers meanwhile.
         let waits_for_version = restorer.is_switch_due();
         let mut attempt = std::pin::pin!(restorer.catch_up());

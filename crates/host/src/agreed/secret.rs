@@ -46,7 +46,8 @@ pub fn read_program_secret(keys_dir: &Path) -> Result<ProgramSecret, AgreedError
 
 /// Writes `program.key`, which only this user may read. A crash leaves the old file or the new one.
 pub fn save_program_secret(keys_dir: &Path, secret: &ProgramSecret) -> io::Result<()> {
-    let (hex, seed) = (Digest(secret.secret), secret.hash_seed);
+    let hex = Digest(secret.secret);
+    let seed = secret.hash_seed;
     write_private(&keys_dir.join(FILE), format!("{FORMAT}\nsecret {hex}\nhash-seed {seed}\n"))
 }
 

@@ -27,7 +27,8 @@ pub(crate) fn can_repack(request: &Request, content_type: &str) -> bool {
 /// Returns the normalized body, or `None` if it does not consist of packets.
 pub(crate) fn repack(body: &[u8]) -> Option<Bytes> {
     let mut out = Vec::with_capacity(body.len());
-    let (mut data, mut messages) = (Vec::new(), Vec::new());
+    let mut data = Vec::new();
+    let mut messages = Vec::new();
     let mut rest = body;
     while !rest.is_empty() {
         let (digits, _) = rest.split_first_chunk::<4>()?;

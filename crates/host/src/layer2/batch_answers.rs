@@ -34,9 +34,12 @@ impl BatchAnswers {
     }
 
     pub(crate) fn add(&mut self, call: &Call, answer: &Response) {
-        let (method, path, bytes) = (&call.request.method, &call.request.path, answer.body.len());
+        let method = &call.request.method;
+        let path = &call.request.path;
+        let bytes = answer.body.len();
         let shown = String::from_utf8_lossy(&answer.body[..bytes.min(BODY_BYTES_MAX)]);
-        let (status, request) = (answer.status, format!("{method} {path:.PATH_CHARS_MAX$}"));
+        let status = answer.status;
+        let request = format!("{method} {path:.PATH_CHARS_MAX$}");
         let excerpt = format!("{request} got {status} with {bytes} bytes {shown:?}");
         self.excerpts.push((call.index.0, excerpt));
         self.has_server_error |= is_server_error(answer);
@@ -79,7 +82,9 @@ mod tests {
             salt: Salt([0; 16]),
             signature: None,
         };
-        let (index, time, seed) = (Index(position), UnixMillis(0), Digest::ZERO);
+        let index = Index(position);
+        let time = UnixMillis(0);
+        let seed = Digest::ZERO;
         Call { index, time, seed, request: request.into() }
     }
 

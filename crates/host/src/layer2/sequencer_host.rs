@@ -94,7 +94,8 @@ impl SequencerHost {
         states.open().map_err(io::Error::other)?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, queue) = unbounded_channel();
-        let ((stop, mut stopping), (running, ended)) = (watch::channel(()), watch::channel(()));
+        let (stop, mut stopping) = watch::channel(());
+        let (running, ended) = watch::channel(());
         let disk = DiskMargin::new(&plan.home, rules.body_max);
         let mut instance = SequencerInstance {
             disk: disk.clone(),
@@ -349,14 +350,17 @@ impl SequencerInstance {
 
     /// Notices an exit. Another process may own the program's port by now.
     fn check_running(&mut self) {
-        if let Some(exit) = self.process.try_wait().filter(|_| self.client.is_some()) {
+        if let Some(exit) = self.process.try_wait()
+            && self.client.is_some()
+        {
             self.on_exit(&exit);
         }
     }
 
     /// Makes one attempt to start the program from the newest kept state.
     async fn restart(&mut self) -> Result<(), StateLoss> {
-        (self.client, self.files) = (None, Files::Unknown);
+        self.client = None;
+        self.files = Files::Unknown;
         self.process.stop().await;
         if self.lacks_room {
             // A restart would take more space.
@@ -368,7 +372,8 @@ impl SequencerInstance {
         self.next_start = Instant::now() + START_INTERVAL;
         let states = self.states.clone();
         let source = self.source.clone();
-        let (plan, previous) = (self.plan.clone(), self.start.take());
+        let plan = self.plan.clone();
+        let previous = self.start.take();
         let is_first = previous.is_none();
         let find = move |previous| find_start(&states, source.as_ref(), &plan, previous);
         let start = self.start.insert(self.checks.find_start(previous, find).await?);
@@ -398,7 +403,8 @@ impl SequencerInstance {
         let mut client = self.client.take()?;
         match self.execute(&mut client, call, is_ahead).await {
             Ok(answer) => {
-                (self.client, self.files) = (Some(client), Files::Used);
+                self.client = Some(client);
+                self.files = Files::Used;
                 Some(answer)
             }
             Err(reason) => {
@@ -444,7 +450,11 @@ impl SequencerInstance {
         // An adopted checkpoint may have replaced the state from which the program started.
         let start = self.start.clone().filter(|start| self.states.is_newest(start));
         let is_newer = next > self.states.kept_position();
-        let Some(start) = start.filter(|_| is_newer && files != Files::Unknown) else {
+        if !is_newer || files == Files::Unknown {
+            self.process.stop().await;
+            return Ok(());
+        }
+        let Some(start) = start else {
             self.process.stop().await;
             return Ok(());
         };
@@ -452,7 +462,8 @@ impl SequencerInstance {
         self.saving
             .stop(&mut self.process, start.version, time, (&format!("position {next}"), &self.disk))
             .await?;
-        let (version, layer) = (version.unwrap_or(start.version), Some(KeptLayer::at(next)));
+        let version = version.unwrap_or(start.version);
+        let layer = Some(KeptLayer::at(next));
         let state = NextState { next: Index(next.0), time, version, layer, asks_dump: false };
         let states = self.states.clone();
         let home = self.plan.home.clone();

@@ -109,7 +109,8 @@ impl ClockFile {
         let words =
             [self.current.number, nanoseconds(self.current.time), nanoseconds(self.lease_end)];
         let mix = |sum: u64, word: u64| word.wrapping_add(sum).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let (check, agreed) = (words.into_iter().fold(0, mix), nanoseconds(self.current.agreed));
+        let check = words.into_iter().fold(0, mix);
+        let agreed = nanoseconds(self.current.agreed);
         let header =
             [words[0], words[1], words[2], check, agreed, mix(check, agreed)].map(u64::to_ne_bytes);
         let length = if self.has_file_time { 6 } else { 4 };

@@ -70,7 +70,8 @@ pub(super) fn process_tree(root: i32) -> Vec<i32> {
     for process in ids_in("/proc") {
         children.entry(parent_of(process)).or_default().push(process);
     }
-    let (mut tree, mut next) = (vec![root], 0);
+    let mut tree = vec![root];
+    let mut next = 0;
     while let Some(parent) = tree.get(next).copied() {
         tree.extend(children.remove(&Some(parent)).unwrap_or_default());
         next += 1;

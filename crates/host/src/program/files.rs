@@ -160,7 +160,8 @@ impl FilesError {
         let path = path.to_owned();
         move |error| {
             error.downcast().unwrap_or_else(|error: io::Error| {
-                let (path, reason) = (path.clone(), error.to_string());
+                let path = path.clone();
+                let reason = error.to_string();
                 match error.kind() {
                     io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                         Self::Full { path, reason }
@@ -367,7 +368,8 @@ pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(
     }
     let mut created = vec![to.to_owned()];
     for (name, metadata) in entries {
-        let (path, copy) = (from.join(&name), to.join(&name));
+        let path = from.join(&name);
+        let copy = to.join(&name);
         if metadata.is_symlink() {
             copy_link(&from, &path, &copy).map_err(FilesError::at(&path))?;
         } else if metadata.is_dir() && is_linked(&path) {
@@ -392,12 +394,15 @@ fn list_copied(
     from: &Path,
     entries_max: usize,
 ) -> Result<(Vec<(PathBuf, Metadata)>, u64), FilesError> {
-    let (mut entries, mut bytes, mut folders) = (Vec::new(), 0_u64, vec![PathBuf::new()]);
+    let mut entries = Vec::new();
+    let mut bytes = 0_u64;
+    let mut folders = vec![PathBuf::new()];
     while let Some(parent) = folders.pop() {
         let source = from.join(&parent);
         for entry in fs::read_dir(&source).map_err(FilesError::at(&source))? {
             let entry = entry.map_err(FilesError::at(&source))?;
-            let (path, name) = (entry.path(), parent.join(entry.file_name()));
+            let path = entry.path();
+            let name = parent.join(entry.file_name());
             let metadata = entry.metadata().map_err(FilesError::at(&path))?;
             if metadata.is_file() {
                 bytes = bytes.saturating_add(metadata.len());
@@ -430,7 +435,8 @@ pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
 fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
     let free = room::Room::of(folder).bytes;
     if free < bytes {
-        let (needed, free) = (bytes >> 20, free >> 20);
+        let needed = bytes >> 20;
+        let free = free >> 20;
         let reason = format!(
             "a copy of the program's files needs {needed} MiB, and this disk has {free} MiB free"
         );
@@ -488,7 +494,8 @@ mod tests {
 
     #[test]
     fn each_start_gets_a_fresh_copy_of_the_files() {
-        let (files, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let files = tempfile::tempdir().unwrap();
+        let home = tempfile::tempdir().unwrap();
         fs::create_dir(files.path().join("static")).unwrap();
         fs::write(files.path().join("static/logo"), "logo").unwrap();
         fs::write(files.path().join("app.db"), "empty").unwrap();
@@ -507,7 +514,8 @@ mod tests {
 
     #[test]
     fn dependencies_are_linked_and_keys_are_not_copied() {
-        let (files, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let files = tempfile::tempdir().unwrap();
+        let to = tempfile::tempdir().unwrap();
         for folder in ["node_modules/a", "env/lib", "cluster/r0/keys", "src"] {
             fs::create_dir_all(files.path().join(folder)).unwrap();
         }

@@ -441,7 +441,10 @@ impl Program {
     }
 
     fn start_relay(&self, guard: Option<u32>, port: u16) -> io::Result<Option<Child>> {
-        let (Author::Rehearser, Some(guard)) = (self.plan.author, guard) else {
+        let Author::Rehearser = self.plan.author else {
+            return Ok(None);
+        };
+        let Some(guard) = guard else {
             return Ok(None);
         };
         let role = ProcessRole::Relay { guard, port };

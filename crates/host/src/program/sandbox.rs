@@ -137,7 +137,8 @@ pub(super) fn own_folders(
     let home = home.canonicalize()?;
     let mut homes = vec![mounts::below(mounts::HOST, &home), home];
     homes.extend(sandbox.filter(|it| it.is_equal).map(|_| AGREED_HOME.into()));
-    let shared = SHARED.iter().filter(|_| sandbox.is_some_and(|it| it.kernel.has_mounts()));
+    let has_mounts = sandbox.is_some_and(|sandbox| sandbox.kernel.has_mounts());
+    let shared = if has_mounts { SHARED.iter() } else { [].iter() };
     let shared = shared.map(|it| (it.into(), (*it).to_owned()));
     Ok(homes.into_iter().map(|it| (it, AGREED_HOME.to_owned())).chain(shared).collect())
 }

@@ -225,7 +225,8 @@ impl KeptStates {
     /// Returns the packed states that this replica offers, the oldest first.
     pub fn offered(&self) -> Vec<PackedState> {
         let read = |name: &str| {
-            let ((next, digest), path) = (parse_name(name)?, self.path().join(name));
+            let (next, digest) = parse_name(name)?;
+            let path = self.path().join(name);
             let bytes = if is_layout(&path) {
                 let layout = Layout::open(&path, self.path()).ok()?;
                 read_manifest(&layout.folder).filter(|manifest| manifest.next >= next)?;
@@ -320,7 +321,8 @@ impl KeptStates {
         if self.offered().iter().any(|state| state.next >= manifest.next) {
             return Ok(None);
         }
-        let (_lock, to_error) = (lock_folder(&folder)?, FilesError::at(&folder));
+        let _lock = lock_folder(&folder)?;
+        let to_error = FilesError::at(&folder);
         let (digest, layout) =
             self.hash_folder(&folder, &manifest, to == self.path()).map_err(&to_error)?;
         let path = to.join(format!("{prefix}{}-{digest}.{LAYOUT_EXTENSION}", manifest.next));
@@ -457,7 +459,8 @@ impl KeptStates {
         state: &PackedState,
     ) -> Result<Option<(Index, KeptLayer)>, FilesError> {
         let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(None) };
-        let (entry, to_error) = (manifest.next, FilesError::at(&folder));
+        let entry = manifest.next;
+        let to_error = FilesError::at(&folder);
         let layer = KeptLayer::read(&folder, entry).map_err(&to_error)?;
         if layer.position >= self.kept_position() {
             let next = Index(layer.position.0);
@@ -475,7 +478,8 @@ impl KeptStates {
         &self,
         state: &PackedState,
     ) -> Result<Option<(Manifest, PathBuf)>, FilesError> {
-        let (file, folder) = (self.path().join(FETCH_FILE), self.path().join(UNPACK_FOLDER));
+        let file = self.path().join(FETCH_FILE);
+        let folder = self.path().join(UNPACK_FOLDER);
         if !has_hash(&file, &state.digest).map_err(FilesError::at(&file))? {
             return Ok(None);
         }

@@ -96,7 +96,8 @@ impl StoreFolder {
             return Ok(());
         }
         let scratch = self.0.join(format!("{UNFINISHED_PREFIX}root"));
-        let (new, to_error) = (scratch.join("new"), FilesError::at(path));
+        let new = scratch.join("new");
+        let to_error = FilesError::at(path);
         remove(&scratch)?;
         make_folder(&scratch).and(make_folder(&path.with_file_name(""))).map_err(&to_error)?;
         let began = Instant::now();
@@ -124,7 +125,8 @@ impl StoreFolder {
     /// Moves a file or a folder of the store to a name that nothing uses.
     pub(super) fn set_aside(&self, path: &Path, code: &str) -> Result<(), FilesError> {
         let name = format!("{DAMAGED_PREFIX}{}", path.file_name().unwrap_or_default().display());
-        let (mut aside, mut number) = (self.0.join(&name), 1);
+        let mut aside = self.0.join(&name);
+        let mut number = 1;
         while aside.exists() {
             number += 1;
             aside = self.0.join(format!("{name}-{number}"));

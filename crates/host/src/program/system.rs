@@ -97,9 +97,10 @@ impl SystemWatch {
     pub(super) fn start(&self, plan: &ProgramPlan) -> io::Result<Sender<()>> {
         let path = files::opened(&plan.home);
         ignore_not_found(fs::remove_file(&path))?;
-        let (report, (running, ended)) = (File::create_new(path)?, channel());
-        let (watch, machine) =
-            (self.clone(), Machine { plan: plan.clone(), readable: OnceCell::new() });
+        let report = File::create_new(path)?;
+        let (running, ended) = channel();
+        let watch = self.clone();
+        let machine = Machine { plan: plan.clone(), readable: OnceCell::new() };
         thread::Builder::new().name("system-files".into()).spawn(move || {
             if let Err(error) = watch.run(&machine, report, &ended) {
                 debug!(%error, "the program's system files are not recorded");
@@ -119,7 +120,8 @@ impl SystemWatch {
             warn!(code, "{reason}");
             write(&note, serde_json::to_vec_pretty(&changes.0)?)
         })?;
-        let (mut unread, mut is_running) = (Vec::new(), true);
+        let mut unread = Vec::new();
+        let mut is_running = true;
         while is_running {
             is_running = ended.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout);
             report.read_to_end(&mut unread)?;
@@ -138,7 +140,8 @@ impl SystemWatch {
     fn update(&self, change: impl FnOnce(&mut SystemRecord) -> io::Result<()>) -> io::Result<()> {
         // The thread of the previous start may still be running.
         static WRITING: Mutex<()> = Mutex::new(());
-        let (_alone, path) = (locked(&WRITING), self.folder.join(RECORD_FILE));
+        let _alone = locked(&WRITING);
+        let path = self.folder.join(RECORD_FILE);
         let before = SystemRecord::read(&path);
         let mut record = before.clone();
         change(&mut record)?;
@@ -174,7 +177,8 @@ mod tests {
 
     #[test]
     fn a_closed_file_is_never_hashed_and_a_public_warning_names_no_path() {
-        let (fixture, folder) = (Fixture::new(&[]), tempfile::tempdir().unwrap());
+        let fixture = Fixture::new(&[]);
+        let folder = tempfile::tempdir().unwrap();
         let [zone, key, link] = ["zone", "key", "link"].map(|name| folder.path().join(name));
         fs::write(&zone, "").and(fs::write(&key, "")).unwrap();
         std::os::unix::fs::symlink(&key, &link).unwrap();

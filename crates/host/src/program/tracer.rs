@@ -436,7 +436,8 @@ impl Tracer {
         match action {
             Action::Changed => {}
             Action::Return(value) => {
-                (registers.orig_rax, registers.rax) = (u64::MAX, value);
+                registers.orig_rax = u64::MAX;
+                registers.rax = value;
                 ptrace::setregs(thread.0, registers).ok()?;
             }
             Action::Finish(after) => _ = self.pending.insert(thread.0.as_raw(), after),
@@ -544,7 +545,8 @@ pub(super) fn probe(mut child: Command) -> io::Result<()> {
     let mut child = child.stdout(Stdio::piped()).spawn()?;
     let mut tracer =
         Tracer::seize(child.id().cast_signed(), TracedProgram::default(), TimeFiles::default())?;
-    (tracer.init, tracer.is_running) = (0, true);
+    tracer.init = 0;
+    tracer.is_running = true;
     tracer.on_message(GuardMessage::Start(Some([0; 32])));
     tracer.on_message(GuardMessage::Begin(Digest::ZERO, UnixMillis(0)));
     child.stdin.iter_mut().try_for_each(|it| it.write_all(&GuardMessage::Start(None).encode()))?;

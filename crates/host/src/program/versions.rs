@@ -116,7 +116,8 @@ impl ProgramVersions {
         if let Some(files) = files {
             copy_files(files, &copy)?;
         }
-        let (file, to_error) = (unfinished.join("line"), FilesError::at(unfinished));
+        let file = unfinished.join("line");
+        let to_error = FilesError::at(unfinished);
         let command = &choose(&copy).map_err(&to_error)?;
         // They would be mounted at this machine's paths, which differ between members.
         if Preamble::of(command).image.is_some()
@@ -285,8 +286,9 @@ fn contain(
     (stored, version): (&Path, Digest),
 ) -> io::Result<()> {
     let found = LinkedFiles::find(copy, from)?;
-    let (stamp, new, old) =
-        (found.stamp(), linked::folder_of(copy), linked::folder_of(&stored.join("files")));
+    let stamp = found.stamp();
+    let new = linked::folder_of(copy);
+    let old = linked::folder_of(&stored.join("files"));
     if fs::read(stored.join(STAMP_FILE)).is_ok_and(|it| it == stamp.0) {
         return Ok(());
     }

@@ -21,7 +21,8 @@ pub(crate) async fn answer_all(
     answers: &mut Answers,
     mut report_slow: impl FnMut(),
 ) {
-    let (mut tasks, mut bytes) = (VecDeque::new(), 0);
+    let mut tasks = VecDeque::new();
+    let mut bytes = 0;
     loop {
         let room = if bytes < BODIES_BYTES_MAX { PARALLEL_READS - tasks.len() } else { 0 };
         let started = reads.by_ref().take(room);
@@ -54,7 +55,8 @@ mod tests {
             sleep(Duration::from_millis(time_ms)).await;
             Some(Response::new(200))
         });
-        let (mut answers, mut slow) = (Vec::new(), 0);
+        let mut answers = Vec::new();
+        let mut slow = 0;
         let deadline = Instant::now() + Duration::from_secs(5);
         answer_all(reads, deadline, &mut answers, || slow += 1).await;
         (answers.iter().flatten().count(), slow)

@@ -85,7 +85,8 @@ impl ReadHost {
         first: Arc<InstanceMetrics>,
     ) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let ((sender, jobs), is_ready) = (mpsc::channel(JOBS_MAX), Arc::default());
+        let (sender, jobs) = mpsc::channel(JOBS_MAX);
+        let is_ready = Arc::default();
         let host = Self {
             jobs: sender,
             is_ready: Arc::clone(&is_ready),
@@ -149,7 +150,8 @@ struct Running<'a> {
 
 impl<D: Disk> Follower<D> {
     async fn run(mut self) {
-        let (mut state, mut pause) = (self.first.first.state.subscribe(), RESTART_PAUSE.0);
+        let mut state = self.first.first.state.subscribe();
+        let mut pause = RESTART_PAUSE.0;
         while !self.jobs.is_closed() {
             let Ok(Some(start)) = state.wait_for(|it| it.0.is_some()).await.map(|it| it.0.clone())
             else {
@@ -178,7 +180,9 @@ impl<D: Disk> Follower<D> {
                 ReadHost::remove_files(&start.plan);
                 return warn!(code = READ_ROUTE_WRITES, "{reason}");
             }
-            if let Some(reason) = failure.filter(|_| !self.jobs.is_closed()) {
+            if let Some(reason) = failure
+                && !self.jobs.is_closed()
+            {
                 warn!(reason, "the read instance must be restored; reads are ordered meanwhile");
                 pause = if was_ready { RESTART_PAUSE.0 } else { RESTART_PAUSE.1.min(pause * 2) };
                 sleep(pause).await;
@@ -214,7 +218,9 @@ impl<D: Disk> Follower<D> {
                 exit = running.program.wait() => return Err(exit.to_string()),
             };
             self.replay(&mut running, size).await?;
-            if let Some(reads) = reads.filter(|_| running.next.0 == size) {
+            if let Some(reads) = reads
+                && running.next.0 == size
+            {
                 self.read(&mut running, reads).await;
                 self.replay(&mut running, self.dropped_size).await?;
             }
@@ -268,7 +274,10 @@ impl<D: Disk> Follower<D> {
     }
 
     async fn read(&mut self, running: &mut Running<'_>, mut reads: Reads) {
-        let Some(first) = reads.calls.first().filter(|_| Instant::now() < reads.deadline) else {
+        if Instant::now() >= reads.deadline {
+            return;
+        }
+        let Some(first) = reads.calls.first() else {
             return;
         };
         running.program.begin_reads(first.time, first.seed).await;

@@ -191,7 +191,10 @@ impl OwnProgram {
     /// Stops the program, and keeps its files and the layer at the switch that is due.
     pub(crate) async fn switch(&mut self, layer2: Option<&Unbatcher>) -> Result<(), StateLoss> {
         // The layer's last entries may have needed no call, so nothing else shows such an exit.
-        if let Some(exit) = self.process.try_wait().filter(|_| self.has_layer2 && self.was_called) {
+        if let Some(exit) = self.process.try_wait()
+            && self.has_layer2
+            && self.was_called
+        {
             return Err(StateLoss::Program(exit));
         }
         self.end_outage().await;
@@ -209,7 +212,8 @@ impl OwnProgram {
 
     /// Records that the program has state to keep.
     pub(crate) fn mark_called(&mut self) {
-        (self.was_called, self.has_exited_unused) = (true, false);
+        self.was_called = true;
+        self.has_exited_unused = false;
     }
 
     /// Makes sure that the program runs, because the layer has a call for it.
@@ -304,7 +308,8 @@ impl OwnProgram {
         let Some(Outage { attempt: Some(attempt), plan, .. }) = &mut self.outage else { return };
         let cause = match attempt.await {
             Ok(Ok((program, endpoint))) => {
-                (self.process, self.outage) = (program, None);
+                self.process = program;
+                self.outage = None;
                 return self.connect(endpoint, instance);
             }
             Ok(Err(error)) => StateLoss::Program(error),
@@ -325,8 +330,10 @@ impl OwnProgram {
                 warn!(reason, code, "layer 2 goes on without the service's program");
             }
         }
-        let (now, start) = (Instant::now(), self.schedule.start_point().cloned());
-        let (check_at, retry_at) = (now + CHECK_PERIOD.min(pause), now + pause);
+        let now = Instant::now();
+        let start = self.schedule.start_point().cloned();
+        let check_at = now + CHECK_PERIOD.min(pause);
+        let retry_at = now + pause;
         self.outage = Some(Outage { start, plan, cause, check_at, retry_at, attempt: None });
     }
 

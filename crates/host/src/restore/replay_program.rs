@@ -236,9 +236,11 @@ impl ReplayProgram {
         position: Option<Position>,
         asks_dump: bool,
     ) -> Result<(), InstanceProblem> {
-        let (version, mut was_called) = (self.start.version, false);
+        let version = self.start.version;
+        let mut was_called = false;
         if let Some(mut process) = self.process.take() {
-            let (mut saving, point) = (SaveAttempts::default(), format!("entry {next}"));
+            let mut saving = SaveAttempts::default();
+            let point = format!("entry {next}");
             let disk = DiskMargin::new(&self.plan.home, 0);
             let saved = saving.stop(&mut process, version, time, (&point, &disk)).await;
             saved.map_err(problem_of_tool)?;

@@ -281,8 +281,10 @@ impl ReplayReview {
             return self.try_again();
         }
         findings.accepted_by = self.acceptances.accepted_by(entry, request, parts);
-        (findings.attempts, findings.is_stopped) = (self.retries.failed(), self.retries.is_over());
-        (findings.checked_before, findings.others_answer) = (self.searched.end, self.others_answer);
+        findings.attempts = self.retries.failed();
+        findings.is_stopped = self.retries.is_over();
+        findings.checked_before = self.searched.end;
+        findings.others_answer = self.others_answer;
         let interval = self
             .checkpoints
             .as_ref()

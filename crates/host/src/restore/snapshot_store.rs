@@ -177,7 +177,8 @@ mod tests {
         store(&disk, 2).save(&snapshot(7, "seven")).unwrap();
         let length = disk.list().unwrap()[0].1;
         for at in 0..length {
-            let (cut, corrupt) = (disk.fork(), disk.fork());
+            let cut = disk.fork();
+            let corrupt = disk.fork();
             cut.truncate(FILE, at).unwrap();
             assert!(matches!(store(&cut, 2).load(), Err(SnapshotError::Damaged)), "cut at {at}");
             corrupt.flip(FILE, at, 0);

@@ -106,7 +106,8 @@ impl<D: Disk> InstanceSnapshots<D> {
             warn!(reason = %error, code, "the instance's state was not saved");
             return;
         }
-        (self.newest, self.attempts) = (Some(snapshot.next), 0);
+        self.newest = Some(snapshot.next);
+        self.attempts = 0;
         let bytes = snapshot.state.len();
         debug!(next = snapshot.next.0, bytes, "the instance's state was saved");
     }
@@ -155,7 +156,9 @@ impl<D: Disk> InstanceSnapshots<D> {
     /// Removes an unusable snapshot.
     pub(crate) fn discard(&mut self, reason: &str) {
         warn!(reason, code = "copy-snapshot-unusable", "the instance's snapshot is discarded");
-        (self.newest, self.tried, self.attempts) = (None, None, 0);
+        self.newest = None;
+        self.tried = None;
+        self.attempts = 0;
         if let Err(error) = self.store.remove() {
             let code = error.code();
             warn!(reason = %error, code, "the instance's snapshot could not be removed");

@@ -182,9 +182,8 @@ impl VersionSchedule {
     }
 
     async fn commit_dump(&mut self) -> Result<(), StateLoss> {
-        let (Some(start), Some(pending)) = (&mut self.start, self.pending.take()) else {
-            return Ok(());
-        };
+        let Some(pending) = self.pending.take() else { return Ok(()) };
+        let Some(start) = &mut self.start else { return Ok(()) };
         dumping::commit_dump(&self.states, start, &pending.point).await?;
         info!(next = start.next.0, "a dump has replaced the program's files");
         *start = pending.point;
@@ -254,7 +253,8 @@ impl VersionSchedule {
     pub(crate) fn skip(&mut self, index: Index) {
         let is_due = self.is_checkpoint(index.next());
         if index == self.scanned && self.decided.is_none() && !is_due {
-            (self.scanned, self.epoch_end) = (index.next(), None);
+            self.scanned = index.next();
+            self.epoch_end = None;
         }
     }
 
@@ -303,7 +303,7 @@ impl VersionSchedule {
             self.checkpoints.count_at(entry, vote, &self.members);
         }
         if item.opening.is_some() {
-            let same = self.version().filter(|_| self.is_checkpoint(self.scanned));
+            let same = if self.is_checkpoint(self.scanned) { self.version() } else { None };
             let version = self.decided.take().or(same);
             self.due = version.map(|version| DueSwitch { version, time: time(), position: None });
         }
@@ -315,7 +315,8 @@ impl VersionSchedule {
         &mut self,
         history: &CallHistory<D>,
     ) -> Result<(), StateLoss> {
-        let (chain, end) = (history.rules.version, history.end());
+        let chain = history.rules.version;
+        let end = history.end();
         self.follow_epochs()?;
         while !self.is_switch_due() && self.scanned < end {
             let item = history.item(self.scanned)?;
@@ -336,9 +337,12 @@ impl VersionSchedule {
         history: &CallHistory<D>,
         layer2: Option<&mut Unbatcher>,
     ) -> Result<(), StateLoss> {
-        (self.decided, self.due, self.epoch_end) = (None, None, None);
+        self.decided = None;
+        self.due = None;
+        self.epoch_end = None;
         self.pending = None;
-        let (states, plan) = (self.states.clone(), self.plan.clone());
+        let states = self.states.clone();
+        let plan = self.plan.clone();
         let previous = self.start.clone();
         let first = states.versions().stored_first();
         let find = move |previous| {
@@ -352,8 +356,8 @@ impl VersionSchedule {
             && before != now
             && history.end() > FIRST_INDEX
         {
-            let (code, advice) =
-                ("first-version-differs", "undo the edit, and use `quorate deploy`");
+            let code = "first-version-differs";
+            let advice = "undo the edit, and use `quorate deploy`";
             warn!(%before, %now, code, advice, "an edited program now replays the old requests");
         }
         self.scanned = start.next;
@@ -409,12 +413,14 @@ impl VersionSchedule {
     ) -> Result<(), StateLoss> {
         // After a dump that is still pending, the log has no call, whatever this instance has seen.
         let has_executed = self.pending.take().is_none() && has_executed;
-        let (Some(start), Some(due)) = (self.start.clone(), self.due.take()) else { return Ok(()) };
+        let Some(due) = self.due.take() else { return Ok(()) };
+        let Some(start) = self.start.clone() else { return Ok(()) };
         let layer = layer2.zip(due.position).map(|(layer2, position)| layer2.save(position));
         let DueSwitch { time, version, .. } = due;
         let asks_dump = self.checkpoints.asks_dump() && self.states.has_scripts(&start.version);
         let state = NextState { next: self.scanned, time, version, layer, asks_dump };
-        let (states, home) = (self.states.clone(), self.plan.home.clone());
+        let states = self.states.clone();
+        let home = self.plan.home.clone();
         run_blocking(move || {
             // Only the newest state is hashed, and no raw one could stand in for a dump.
             if start.is_dump() {
@@ -423,7 +429,8 @@ impl VersionSchedule {
             states.switch(&home, &start, has_executed, &state)
         })
         .await?;
-        let (states, plan) = (self.states.clone(), self.plan.clone());
+        let states = self.states.clone();
+        let plan = self.plan.clone();
         let start = self.start.insert(run_blocking(move || states.start_point(&plan)).await?);
         self.is_restarted = self.plan.restarts_at(start.next);
         self.checkpoints = CheckpointRule::at(start, &self.plan);

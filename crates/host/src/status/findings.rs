@@ -94,7 +94,8 @@ impl ReplayFindings {
 
     /// Returns the command that accepts all differences found.
     fn accept_command(&self) -> String {
-        let (entry, parts) = (self.first.entry, self.first.parts | self.later.parts);
+        let entry = self.first.entry;
+        let parts = self.first.parts | self.later.parts;
         let methods: Vec<_> = self.later.methods.iter().map(String::as_str).collect();
         let later = match methods.is_empty() {
             true => String::new(),
@@ -163,7 +164,8 @@ impl fmt::Display for ReplayFindings {
             f,
             "If the program or its environment changed, undo that and restart the replica."
         )?;
-        let (quorum, accept_command) = (self.quorum, self.accept_command());
+        let quorum = self.quorum;
+        let accept_command = self.accept_command();
         write!(f, "If the difference is harmless, {quorum} operators run `{accept_command}`")?;
         write!(f, ", each with its --config (under `quorate dev`: once, with a gateway's URL)")?;
         write!(f, "; this cannot be undone")?;

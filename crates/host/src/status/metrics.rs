@@ -272,7 +272,8 @@ impl InstanceMetrics {
     /// Publishes how far a replay has come.
     pub(crate) fn publish_replay(&self, next: Index, end: Index) {
         self.publish_state(InstanceState::Restoring { next });
-        let (progress, now) = (&mut locked(&self.published).progress, Instant::now());
+        let progress = &mut locked(&self.published).progress;
+        let now = Instant::now();
         progress.get_or_insert_with(|| ReplayProgress::new(next, now)).advance(next, end, now);
     }
 

@@ -82,10 +82,16 @@ mod tests {
         wait: Duration,
         calls: impl IntoIterator<Item = (u64, &'a str)>,
     ) -> Vec<u128> {
-        let (mut now, mut pauses) = (Instant::now(), Vec::new());
+        let mut now = Instant::now();
+        let mut pauses = Vec::new();
         for (at, method) in calls {
-            let (path, query, fields, body, signature) = Default::default();
-            let (method, salt) = (method.into(), Salt([0; 16]));
+            let path = Default::default();
+            let query = Default::default();
+            let fields = Default::default();
+            let body = Default::default();
+            let signature = Default::default();
+            let method = method.into();
+            let salt = Salt([0; 16]);
             let request = Request { method, path, query, fields, body, salt, signature }.into();
             let call = Call {
                 index: Index(at),

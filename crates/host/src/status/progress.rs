@@ -24,7 +24,8 @@ impl ReplayProgress {
         if next < std::mem::replace(&mut self.next, next) {
             *self = Self::new(next, now);
         }
-        let (done, left) = (next.0 - self.from.0, end.0.saturating_sub(next.0));
+        let done = next.0 - self.from.0;
+        let left = end.0.saturating_sub(next.0);
         let seconds = (now - self.began).as_secs_f64() * left as f64 / done as f64;
         self.time_left = Duration::try_from_secs_f64(seconds).ok();
         if now - self.reported >= REPORT_PERIOD {

@@ -43,7 +43,8 @@ impl SwitchTime {
 
     pub(crate) fn begin(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
-        let (paused_at, last_pause) = (Some(Instant::now()), self.last_pause());
+        let paused_at = Some(Instant::now());
+        let last_pause = self.last_pause();
         *locked(&self.0) =
             Some(Ends { own: deadline, all: deadline, paused_at, last_pause, is_extended: false });
     }

@@ -98,7 +98,9 @@ impl FileChecks {
             if run_blocking(move || states.set_damaged_states_aside()).await? {
                 self.note_damage();
             }
-            (self.is_due, self.intact_version, previous) = (false, None, None);
+            self.is_due = false;
+            self.intact_version = None;
+            previous = None;
         }
         let find_again = find.clone();
         let start = run_blocking(move || find(previous)).await?;
@@ -136,7 +138,8 @@ mod tests {
     #[tokio::test]
     async fn a_damaged_first_version_is_copied_again_only_if_its_original_is_unchanged() {
         let fixture = Fixture::new(&[("app", "100")]);
-        let (states, plan) = (fixture.states.clone(), fixture.plan.clone());
+        let states = fixture.states.clone();
+        let plan = fixture.plan.clone();
         let find = move |previous| states.refresh_start_point(previous, &plan);
         let mut checks = FileChecks::new(fixture.states.clone());
         let start = checks.find_start(None, find.clone()).await.unwrap();

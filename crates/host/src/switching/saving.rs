@@ -41,7 +41,8 @@ impl SaveAttempts {
             program.stop().await;
             return Ok(());
         }
-        let (saving, rules) = (program.plan().saving.clone(), program.plan().rules());
+        let saving = program.plan().saving.clone();
+        let rules = program.plan().rules();
         let grace = if rules.folder { self.needed.max(saving.timeout) } else { OLD_TIMEOUT };
         let versions = ProgramVersions::beside(&program.plan().home);
         let (stopped, output) = program.stop_after_saving(time, grace).await;

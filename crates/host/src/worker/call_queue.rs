@@ -62,7 +62,10 @@ impl CallQueue {
     /// their deadline comes first.
     pub(crate) async fn next_or_give_up(&mut self, has_deadline: bool) -> Result<(), DriverGone> {
         let deadline = self.pending.as_ref().map(|pending| pending.deadline);
-        let Some(deadline) = deadline.filter(|_| has_deadline) else {
+        if !has_deadline {
+            return self.next().await;
+        }
+        let Some(deadline) = deadline else {
             return self.next().await;
         };
         tokio::select! {

@@ -16,7 +16,8 @@ fn responses(site: &Site, command: String, requests: &[u8]) -> (Vec<String>, Vec
     compile(site, "answers");
     let mut program = Program::new(ProgramPlan { command, ..site.plan() });
     crate::block_on(async {
-        let (endpoint, mut results) = (program.restart().await.unwrap(), Vec::new());
+        let endpoint = program.restart().await.unwrap();
+        let mut results = Vec::new();
         for (number, request) in (0..).zip(requests) {
             // Requests of one batch have the same time.
             program.begin_request(UnixMillis(GENESIS.0 + number / 3), Digest::ZERO).await;
@@ -30,7 +31,8 @@ fn responses(site: &Site, command: String, requests: &[u8]) -> (Vec<String>, Vec
 
 /// Checks that instances with and without the library agree. Returns their waits, in that order.
 fn compare(mechanisms: &[Mechanism], arguments: &str, requests: &[u8]) -> Option<[Vec<u32>; 2]> {
-    let (rules, site) = (rules_with(mechanisms)?, Site::with_common_secret());
+    let rules = rules_with(mechanisms)?;
+    let site = Site::with_common_secret();
     let [(hashes, waits), (expected, stops)] = ["", "unset LD_PRELOAD; "].map(|before| {
         let command = rules.join(&format!("{before}exec ./answers {arguments}"));
         responses(&site.sibling_replica(), command, requests)
@@ -82,7 +84,8 @@ pub(crate) fn the_library_is_absent_before_edition_3_and_with_fixed_addresses() 
 
 pub(crate) fn the_library_hides_no_wrapper_that_is_loaded_after_it() {
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
-    let (site, wrapper) = (Site::with_common_secret(), "int open() { return 0; }");
+    let site = Site::with_common_secret();
+    let wrapper = "int open() { return 0; }";
     std::fs::write(site.path("shop/wrapper.c"), wrapper).unwrap();
     let arguments = ["-shared", "-fPIC", "wrapper.c", "-o", "wrapper.so"];
     let mut compiler = std::process::Command::new("cc");

@@ -15,7 +15,8 @@ fn run(edition: u8, mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<St
     compile(&site, "clocks");
     let mut program = Program::new(ProgramPlan { command, ..site.plan() });
     Some(crate::block_on(async {
-        let (endpoint, mut results) = (program.restart().await.unwrap(), Vec::new());
+        let endpoint = program.restart().await.unwrap();
+        let mut results = Vec::new();
         for request in requests {
             match request {
                 b'r' => program.begin_reads(GENESIS, Digest::ZERO).await,

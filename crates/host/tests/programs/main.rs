@@ -213,7 +213,8 @@ fn the_layer_goes_on_while_a_start_hangs() {
 }
 
 fn the_layer_goes_on_until_the_secret_arrives() {
-    let (site, other) = (Site::new(), Site::with_common_secret());
+    let site = Site::new();
+    let other = Site::with_common_secret();
     let mut replica = Replica::start(site, None);
     replica.wait_for(Some("agreed-secret"));
     assert!(replica.tick().is_some());
@@ -272,7 +273,8 @@ fn a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled() {
 fn the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version() {
     let line = format!("echo >>starts; (trap '' TERM; sleep 600) & {}", command("one"));
     for (keeps, expected, starts) in [(false, Err("program-not-saved"), 1), (true, Ok(()), 2)] {
-        let (site, command) = (Site::with_common_secret(), Preamble::NEWEST.join(&line));
+        let site = Site::with_common_secret();
+        let command = Preamble::NEWEST.join(&line);
         let keep_killed = keeps.then(|| site.add(&command).to_string());
         let saving =
             Saving { timeout: Duration::from_millis(100), keep_killed, ..Saving::default() };

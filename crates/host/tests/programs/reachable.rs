@@ -98,7 +98,8 @@ pub(crate) fn no_other_machine_reaches_a_traced_program_and_its_addresses_stay()
     for (edition, (kind, seen)) in
         (0..=Preamble::NEWEST.edition).flat_map(|edition| kinds.map(|kind| (edition, kind)))
     {
-        let (site, rules) = (Site::with_common_secret(), Preamble { edition, ..traced.clone() });
+        let site = Site::with_common_secret();
+        let rules = Preamble { edition, ..traced.clone() };
         let (mut program, ports) = if edition == 0 {
             (start(&site, &rules, kind), 4)
         } else {

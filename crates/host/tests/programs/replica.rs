@@ -92,7 +92,9 @@ fn time_of(index: u64) -> UnixMillis {
 }
 
 fn item(index: u64, exchange: Option<Exchange>) -> LogItem {
-    let (digest, slot, time) = (Digest([1; 32]), Slot(index), time_of(index));
+    let digest = Digest([1; 32]);
+    let slot = Slot(index);
+    let time = time_of(index);
     let kind = if exchange.is_some() { EntryKind::Exchange(digest) } else { EntryKind::Mark };
     let entry = Entry { index: Index(index), epoch: Epoch(0), time, state: digest, kind };
     let opening = Opening { slot, service: digest, table: digest, engine: digest };
@@ -121,7 +123,8 @@ impl Replica {
         let mut log = Log::open(MemoryDisk::new(), owner).unwrap().log;
         log.append(&items).unwrap();
         let (sender, answers) = channel();
-        let (wait_max, data_dir) = (Duration::from_millis(200), site.path("data"));
+        let wait_max = Duration::from_millis(200);
+        let data_dir = site.path("data");
         let host = Host::start(HostParts {
             // The program gets its port when it starts.
             instance: ServiceInstance::new(Endpoint::parse("127.0.0.1:0").unwrap(), call_rules()),
@@ -153,8 +156,10 @@ impl Replica {
 
     /// Orders a request in a slot of its own, and returns the instance's answer.
     fn order(&mut self, method: &str, path: &str) -> Option<Response> {
-        let (index, slot) = (Index(self.log.size()), Slot(self.log.size()));
-        let (request, time) = (Arc::new(request(method, path, index.0)), time_of(index.0));
+        let index = Index(self.log.size());
+        let slot = Slot(self.log.size());
+        let request = Arc::new(request(method, path, index.0));
+        let time = time_of(index.0);
         let seed = seed(&chain(), index, &request);
         self.host.call(slot, Arc::new(vec![Call { index, time, seed, request: request.clone() }]));
         let answer = self.answers.recv_timeout(TIMEOUT).unwrap().remove(0);
@@ -191,7 +196,9 @@ impl Replica {
 
     /// Logs the decision on a version, and moves the clock until its record is executed.
     pub(crate) fn deploy(&mut self, version: Digest) {
-        let (replica, signature, serial) = (ReplicaId(0), Signature([0; 64]), self.log.size());
+        let replica = ReplicaId(0);
+        let signature = Signature([0; 64]);
+        let serial = self.log.size();
         let acceptance = Acceptance { replica, deployment: 1, version, serial, signature };
         self.append(Arc::new(acceptance.into_request(Salt([9; 16]))), Response::new(200));
         let is_record = |it: Response| it.field(OVERDUE_HEADER).is_some();
@@ -202,7 +209,8 @@ impl Replica {
 
     /// Waits until the instance has executed the log, and has this problem or is in step.
     pub(crate) fn wait_for(&self, code: Option<&str>) {
-        let (deadline, metrics) = (Instant::now() + TIMEOUT, self.host.metrics());
+        let deadline = Instant::now() + TIMEOUT;
+        let metrics = self.host.metrics();
         let next = Index(self.log.size());
         let state = match code {
             Some(_) => InstanceState::Restoring { next },

@@ -19,8 +19,8 @@ pub(crate) fn build(compiler: &mut Command) -> bool {
 
 /// Checks that an argument changes the output only without the mechanism, and that no line repeats.
 fn check_draws(site: &Site, runtime: Mechanism, line: &str) -> Option<Vec<String>> {
-    let (plain, edited) =
-        (rules_with(&[Mechanism::Trace])?, rules_with(&[Mechanism::Trace, runtime])?);
+    let plain = rules_with(&[Mechanism::Trace])?;
+    let edited = rules_with(&[Mechanism::Trace, runtime])?;
     let both = |rules| ["0", "003"].map(|it| run(site, rules, &format!("{line} {it}")));
     let [one, other] = both(&plain);
     assert_ne!(one, other);

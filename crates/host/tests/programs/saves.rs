@@ -24,7 +24,8 @@ fn with_store(site: &Site) -> String {
 
 /// Takes one checkpoint for each exit code of the store.
 fn checkpoints(site: &Site, plan: ProgramPlan, codes: &[u8]) -> Vec<Result<(), InstanceProblem>> {
-    let (mut program, mut results) = (ReplayProgram::new(plan).unwrap(), Vec::new());
+    let mut program = ReplayProgram::new(plan).unwrap();
+    let mut results = Vec::new();
     for (code, next) in codes.iter().zip(9..) {
         results.push(block_on(async {
             program.restart().await.unwrap();

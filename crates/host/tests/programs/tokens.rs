@@ -29,8 +29,10 @@ pub(crate) fn ask(endpoint: &Endpoint, request: u8) -> String {
 
 /// Starts the program, and returns the tokens of these requests. Their seeds count from `first`.
 async fn run(program: &mut ReplayProgram, first: u8, requests: &[u8]) -> Vec<String> {
-    let (endpoint, mut tokens) = (program.restart().await.unwrap(), Vec::new());
-    let (process, mut seeds) = (program.process().unwrap(), first..);
+    let endpoint = program.restart().await.unwrap();
+    let mut tokens = Vec::new();
+    let process = program.process().unwrap();
+    let mut seeds = first..;
     for request in requests {
         match *request {
             READ => process.begin_reads(GENESIS, Digest([u8::MAX; 32])).await,

@@ -17,7 +17,8 @@ pub(crate) fn run(site: &Site, rules: &Preamble, line: &str) -> Vec<String> {
 }
 
 pub(crate) fn compile(site: &Site, name: &str) {
-    let (source, binary) = (format!("{SOURCES}/{name}.c"), site.path(&format!("shop/{name}")));
+    let source = format!("{SOURCES}/{name}.c");
+    let binary = site.path(&format!("shop/{name}"));
     let compiled = Command::new("cc").args(["-pthread", &source, "-o"]).arg(binary).status();
     assert!(compiled.unwrap().success());
 }
@@ -42,7 +43,8 @@ pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
     let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
     let port_of = |it: &TcpListener| it.local_addr().unwrap().port();
     let machine = std::iter::repeat_with(listen).find(|it| port_of(it) / 10 != 4_000).unwrap();
-    let (site, port) = (Site::with_common_secret(), port_of(&machine));
+    let site = Site::with_common_secret();
+    let port = port_of(&machine);
     for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
         let Some(rules) = rules_with(mechanisms) else { return };
         let rules = rules.with_own_ports([port].into());
@@ -58,7 +60,8 @@ pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
 }
 
 pub(crate) fn a_start_ends_after_the_work_that_its_own_connection_has_caused() {
-    let (site, Some(rules)) = (Site::with_common_secret(), rules_with(&[Mechanism::Trace])) else {
+    let site = Site::with_common_secret();
+    let Some(rules) = rules_with(&[Mechanism::Trace]) else {
         return;
     };
     let script = "import os, socket; server = socket.create_server(('', {port})); server.accept(); \
@@ -104,7 +107,8 @@ pub(crate) fn outside_calls_are_noticed_in_every_edition_and_refused_offline() {
     let other = (2_000..).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
     let address = other.local_addr().unwrap();
     let call = |rules: Preamble, before: &str| {
-        let (site, port) = (Site::with_common_secret(), address.port());
+        let site = Site::with_common_secret();
+        let port = address.port();
         let script = format!(
             "from socket import *; at = ('127.0.0.1', {port}); {before}; \
              print(socket().connect_ex(at))"
@@ -114,7 +118,8 @@ pub(crate) fn outside_calls_are_noticed_in_every_edition_and_refused_offline() {
         (errno, Vec::from_iter(site.plan().notices.all()))
     };
     let Some(traced) = rules_with(&[Mechanism::Trace]) else { return };
-    let (noticed, listen) = (vec![Notice::OutsideCall(address)], "own = create_server(at)");
+    let noticed = vec![Notice::OutsideCall(address)];
+    let listen = "own = create_server(at)";
     assert_eq!(call(Preamble { edition: 0, ..traced.clone() }, "pass"), (0, noticed.clone()));
     let after_udp = format!("socket(type=SOCK_DGRAM).connect(at); {listen}");
     assert_eq!(call(traced, &after_udp), (0, vec![Notice::OwnPort(address.port())]));
@@ -164,7 +169,8 @@ pub(crate) fn every_instance_is_the_same_user_from_edition_2_on() {
         run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line).remove(0)
     };
     assert_eq!(in_edition(2), "1000 quorate:quorate glibc.cpu.hwcaps=-FMA,-FMA4");
-    let (old, own) = (in_edition(1), rustix::process::geteuid().as_raw());
+    let old = in_edition(1);
+    let own = rustix::process::geteuid().as_raw();
     assert!(old.starts_with(&format!("{own} ")) && !old.contains("glibc"), "{old}");
 }
 

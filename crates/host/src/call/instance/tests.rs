@@ -34,7 +34,8 @@ fn call(method: &str, target: &str, body: &str) -> Call {
         salt: Salt([7; 16]),
         signature: None,
     };
-    let (index, time) = (Index(5), UnixMillis(1_763_658_123_456));
+    let index = Index(5);
+    let time = UnixMillis(1_763_658_123_456);
     Call { index, time, seed: Digest([0xab; 32]), request: Arc::new(request) }
 }
 
@@ -142,8 +143,8 @@ async fn json_is_canonicalized_if_configured() {
 async fn a_response_that_no_proof_can_cover_still_counts_as_an_answer() {
     let long = format!("HTTP/1.1 200 OK\r\nContent-Length: 1001\r\n\r\n{}", "x".repeat(1001));
     let endless = format!("HTTP/1.1 200 OK\r\n\r\n{}", "y".repeat(5000));
-    let (long, endless) =
-        (answer_to(long, rules()).await.unwrap(), answer_to(endless, rules()).await.unwrap());
+    let long = answer_to(long, rules()).await.unwrap();
+    let endless = answer_to(endless, rules()).await.unwrap();
     assert_eq!(long, endless, "every long body becomes the same one");
     assert_eq!(long.body.len(), 1001);
     let whole = format!("HTTP/1.1 200 OK\r\n\r\n{}", "y".repeat(1000));

@@ -66,7 +66,8 @@ pub(crate) fn copy_file(
 
 /// Fills an empty file from a stream, and leaves holes for blocks of zeros. Returns its length.
 pub(crate) fn write_sparsely(mut from: impl Read, to: &File) -> io::Result<u64> {
-    let (mut chunk, mut length) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut length = 0;
     while from.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
         let has_data =
             chunk.chunks(BLOCK_BYTES).map(|block| block != &[0; BLOCK_BYTES][..block.len()]);
@@ -91,7 +92,8 @@ pub(crate) fn mirror(from: &File, to: &File, holes: Holes) -> io::Result<usize> 
         return patch(from, to, 0..length, common);
     }
     to.set_len(length)?;
-    let (mut at, mut written) = (0, 0);
+    let mut at = 0;
+    let mut written = 0;
     while at < length {
         let data = match seek(from, SeekFrom::Data(at)) {
             Err(Errno::NXIO) => length,
@@ -111,11 +113,12 @@ pub(crate) fn mirror(from: &File, to: &File, holes: Holes) -> io::Result<usize> 
 fn patch(from: &File, to: &File, range: Range<u64>, old_length: u64) -> io::Result<usize> {
     let chunk = |end: u64, at| CHUNK_BYTES.min(end.saturating_sub(at)) as usize;
     let old_end = range.end.min(old_length);
-    let (mut new, mut old) =
-        (vec![0; chunk(range.end, range.start)], vec![0; chunk(old_end, range.start)]);
+    let mut new = vec![0; chunk(range.end, range.start)];
+    let mut old = vec![0; chunk(old_end, range.start)];
     let mut written = 0;
     for at in range.clone().step_by(CHUNK_BYTES as usize) {
-        let (new, old) = (&mut new[..chunk(range.end, at)], &mut old[..chunk(old_end, at)]);
+        let new = &mut new[..chunk(range.end, at)];
+        let old = &mut old[..chunk(old_end, at)];
         from.read_exact_at(new, at)?;
         to.read_exact_at(old, at)?;
         let mut old_blocks = old.chunks(BLOCK_BYTES);
@@ -127,7 +130,8 @@ fn patch(from: &File, to: &File, range: Range<u64>, old_length: u64) -> io::Resu
 
 /// Writes the chosen blocks of a chunk that begins at the offset `at`.
 fn write_blocks(to: &File, chunk: &[u8], at: u64, chosen: &[bool]) -> io::Result<usize> {
-    let (mut start, mut written) = (0, 0);
+    let mut start = 0;
+    let mut written = 0;
     for run in chosen.chunk_by(bool::eq) {
         let end = chunk.len().min(start + run.len() * BLOCK_BYTES);
         if run[0] {
@@ -154,43 +158,44 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig {
-            cases: 64,
-            rng_seed: RngSeed::Fixed(7),
-            ..Default::default()
-        })]
+            #![proptest_config(ProptestConfig {
+                cases: 64,
+                rng_seed: RngSeed::Fixed(7),
+                ..Default::default()
+            })]
 
-        #[test]
-        fn a_mirror_is_equal_and_costs_only_the_blocks_that_changed(
-            old in 0..700_000_usize,
-            new in 1..700_000_usize,
-            changes in vec(any::<usize>(), 0..5),
-        ) {
-            let mut bytes = vec![0; new];
-            changes.iter().for_each(|at| bytes[at % new] = 1);
-            let [from, to] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
-            fs::write(&from, &bytes).and(fs::write(&to, vec![0; old])).unwrap();
-            let written = mirror(from.as_file(), to.as_file(), Holes::Fill).unwrap();
-            prop_assert!(fs::read(&to).unwrap() == bytes);
-            prop_assert!(written <= new.saturating_sub(old) + (changes.len() + 1) * BLOCK_BYTES);
-            prop_assert_eq!(seek(&to, SeekFrom::Hole(0)), Ok(new as u64));
-        }
+            #[test]
+            fn a_mirror_is_equal_and_costs_only_the_blocks_that_changed(
+                old in 0..700_000_usize,
+                new in 1..700_000_usize,
+                changes in vec(any::<usize>(), 0..5),
+            ) {
+                let mut bytes = vec![0; new];
+                changes.iter().for_each(|at| bytes[at % new] = 1);
+                let [from, to] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+                fs::write(&from, &bytes).and(fs::write(&to, vec![0; old])).unwrap();
+                let written = mirror(from.as_file(), to.as_file(), Holes::Fill).unwrap();
+                prop_assert!(fs::read(&to).unwrap() == bytes);
+                prop_assert!(written <= new.saturating_sub(old) + (changes.len() + 1) * BLOCK_BYTES);
+                prop_assert_eq!(seek(&to, SeekFrom::Hole(0)), Ok(new as u64));
+            }
 
-        #[test]
-        fn a_mirror_or_a_stream_keeps_the_holes_and_none_of_the_old_bytes(
-            lengths in [1..3_000_000_usize, 1..3_000_000_usize],
-            places in [vec(any::<usize>(), 0..5), vec(any::<usize>(), 0..50)],
-        ) {
-            let [from, mirrored] = [0, 1].map(|one| sparse_file(lengths[one], &places[one]));
-            let (bytes, streamed) = (fs::read(&from).unwrap(), sparse_file(0, &[]));
-            mirror(from.as_file(), mirrored.as_file(), Holes::Keep).unwrap();
-            write_sparsely(&bytes[..], streamed.as_file()).unwrap();
-            for copy in [mirrored, streamed] {
-                prop_assert!(fs::read(&copy).unwrap() == bytes);
-                prop_assert!(copy.as_file().metadata().unwrap().blocks() * 512 < 128 << 10);
+            #[test]
+            fn a_mirror_or_a_stream_keeps_the_holes_and_none_of_the_old_bytes(
+                lengths in [1..3_000_000_usize, 1..3_000_000_usize],
+                places in [vec(any::<usize>(), 0..5), vec(any::<usize>(), 0..50)],
+            ) {
+                let [from, mirrored] = [0, 1].map(|one| sparse_file(lengths[one], &places[one]));
+                let bytes = fs::read(&from).unwrap();
+    let streamed = sparse_file(0, &[]);
+                mirror(from.as_file(), mirrored.as_file(), Holes::Keep).unwrap();
+                write_sparsely(&bytes[..], streamed.as_file()).unwrap();
+                for copy in [mirrored, streamed] {
+                    prop_assert!(fs::read(&copy).unwrap() == bytes);
+                    prop_assert!(copy.as_file().metadata().unwrap().blocks() * 512 < 128 << 10);
+                }
             }
         }
-    }
 
     #[test]
     fn an_older_program_gets_holes_only_if_their_filling_cannot_fit() {

@@ -38,8 +38,8 @@ pub(crate) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
 /// Hashes a file without reading all of it into memory.
 pub(crate) fn hash_file(path: &Path) -> io::Result<Digest> {
     // Without the processor's SHA instructions, this library is the faster one.
-    let (mut hash, mut file) =
-        (Context::new(&SHA256), BufReader::with_capacity(64 << 10, File::open(short(path)?)?));
+    let mut hash = Context::new(&SHA256);
+    let mut file = BufReader::with_capacity(64 << 10, File::open(short(path)?)?);
     while !file.fill_buf()?.is_empty() {
         hash.update(file.buffer());
         file.consume(file.buffer().len());
@@ -53,7 +53,8 @@ pub(crate) fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 pub(crate) fn list_entries(folder: &Path, with_folders: bool) -> io::Result<Vec<PathBuf>> {
-    let (mut found, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    let mut found = Vec::new();
+    let mut folders = vec![PathBuf::new()];
     while let Some(parent) = folders.pop() {
         for entry in fs::read_dir(folder.join(&parent))? {
             let entry = entry?;
@@ -73,14 +74,19 @@ pub(crate) fn list_entries(folder: &Path, with_folders: bool) -> io::Result<Vec<
 
 /// Returns whether both paths are equal files, or links with the same target.
 pub(crate) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
-    let (Ok(one), Ok(other)) = (&short(one), &short(other)) else { return Ok(false) };
-    let (Ok(a), Ok(b)) = (one.symlink_metadata(), other.symlink_metadata()) else {
+    let Ok(one) = &short(one) else { return Ok(false) };
+    let Ok(other) = &short(other) else { return Ok(false) };
+    let Ok(a) = one.symlink_metadata() else {
+        return Ok(false);
+    };
+    let Ok(b) = other.symlink_metadata() else {
         return Ok(false);
     };
     Ok(match (a.is_symlink(), b.is_symlink()) {
         (true, true) => {
             // The version's link may have been repaired since the program's was copied from it.
-            let (a, b) = (fs::read_link(one)?, fs::read_link(other)?);
+            let a = fs::read_link(one)?;
+            let b = fs::read_link(other)?;
             a == b || a.is_absolute() && b.is_absolute() && a.exists() && !b.exists()
         }
         (false, false) if a.is_file() && b.is_file() && a.len() == b.len() => {
@@ -92,7 +98,8 @@ pub(crate) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
 
 fn have_equal_bytes(one: &Path, other: &Path, length: u64) -> io::Result<bool> {
     const PART_BYTES: u64 = 64 << 10;
-    let (mut files, mut parts) = ([File::open(one)?, File::open(other)?], [Vec::new(), Vec::new()]);
+    let mut files = [File::open(one)?, File::open(other)?];
+    let mut parts = [Vec::new(), Vec::new()];
     for offset in (0..length).step_by(PART_BYTES as usize) {
         for (file, part) in files.iter_mut().zip(&mut parts) {
             part.resize(PART_BYTES.min(length - offset) as usize, 0);
@@ -113,7 +120,8 @@ pub(crate) fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir_all(short(&to)?)?;
         for entry in fs::read_dir(short(&from)?)? {
             let entry = entry?;
-            let (path, copied) = (from.join(entry.file_name()), to.join(entry.file_name()));
+            let path = from.join(entry.file_name());
+            let copied = to.join(entry.file_name());
             match entry.file_type()?.is_dir() {
                 true => folders.push((path, copied)),
                 false => copy_entry(&path, &copied)?,
@@ -136,7 +144,8 @@ pub(crate) fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Like [`copy_entry`], which keeps holes only if their filling cannot fit.
 pub(crate) fn copy_entry_with(from: &Path, to: &Path, holes: Holes) -> io::Result<()> {
-    let (from, to) = (&short(from)?, &short(to)?);
+    let from = &short(from)?;
+    let to = &short(to)?;
     let metadata = from.symlink_metadata()?;
     if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;

@@ -115,7 +115,8 @@ impl FileTimes {
 
     /// Returns the paths that have changed since the last call.
     fn take_changed(&mut self) -> BTreeSet<PathBuf> {
-        let (mut paths, mut new) = (BTreeSet::new(), Vec::new());
+        let mut paths = BTreeSet::new();
+        let mut new = Vec::new();
         let mut buffer = [MaybeUninit::uninit(); EVENTS_BYTES];
         let mut reader = Reader::new(&self.events, &mut buffer);
         loop {

@@ -18,14 +18,16 @@ impl Room {
     }
 
     pub(crate) fn free_and_total(path: &Path) -> (Self, Self) {
-        let (mut free, mut total) = (Self::UNKNOWN, Self::UNKNOWN);
+        let mut free = Self::UNKNOWN;
+        let mut total = Self::UNKNOWN;
         if let Some(disk) = path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()) {
             if disk.f_blocks > 0 {
                 free.bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
                 total.bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
             }
             if disk.f_files > 0 {
-                (free.files, total.files) = (disk.f_favail, disk.f_files);
+                free.files = disk.f_favail;
+                total.files = disk.f_files;
             }
         }
         (free, total)

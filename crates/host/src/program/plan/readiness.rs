@@ -84,7 +84,8 @@ mod tests {
     #[tokio::test]
     async fn ipv6_is_chosen_only_if_ipv4_stays_closed() {
         let claim = Port::claim().unwrap();
-        let (port, mut search) = (claim.number(), AddressSearch::default());
+        let port = claim.number();
+        let mut search = AddressSearch::default();
         assert_eq!(search.attempt(port).await, None);
         // The machine may lack IPv6.
         let Ok(ipv6) = TcpListener::bind((Ipv6Addr::LOCALHOST, port)) else { return };
@@ -98,7 +99,8 @@ mod tests {
     fn the_text_is_found_however_the_output_is_split() {
         let output = "loading\nis rea\nis ready: 7 rows\n".as_bytes();
         for size in 1..=output.len() {
-            let (mut ready, mut other) = (TextSearch::new("is ready"), TextSearch::new("is Ready"));
+            let mut ready = TextSearch::new("is ready");
+            let mut other = TextSearch::new("is Ready");
             for piece in output.chunks(size) {
                 ready.feed(piece);
                 other.feed(piece);

@@ -248,7 +248,9 @@ impl Preamble {
     /// Checks that a version's complete rules fit together.
     pub fn check(&self) -> Result<(), String> {
         let runtime = Mechanism::RUNTIMES.into_iter().find(|it| self.has(*it));
-        if let Some(name) = runtime.filter(|_| !self.has(Mechanism::Trace)).map(Mechanism::name) {
+        if let Some(name) = runtime.map(Mechanism::name)
+            && !self.has(Mechanism::Trace)
+        {
             return Err(format!("`{name}` needs the tracer: use --agree trace,namespaces,{name}"));
         }
         if self

@@ -94,7 +94,9 @@ impl FurtherImages {
     ) -> Result<(), ProgramError> {
         while !listens() {
             self.try_wait().map_or(Ok(()), Err)?;
-            if let Some(last) = self.0.last().filter(|_last| Instant::now() >= deadline) {
+            if let Some(last) = self.0.last()
+                && Instant::now() >= deadline
+            {
                 return Err(ProgramError::NotListening {
                     command: last.command.clone(),
                     port: last.seen_port,

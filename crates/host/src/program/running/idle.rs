@@ -18,7 +18,8 @@ pub(crate) async fn wait_until_rested(root: u32, rest: Duration, limit: Duration
 }
 
 async fn wait_for_samples(root: u32, samples: u32, limit: Duration) {
-    let (deadline, mut idle) = (Instant::now() + limit, 0);
+    let deadline = Instant::now() + limit;
+    let mut idle = 0;
     while idle < samples && Instant::now() < deadline {
         sleep(SAMPLE_PERIOD.min(limit / 100)).await;
         idle = if process_tree(root.cast_signed()).into_iter().any(is_busy) { 0 } else { idle + 1 };

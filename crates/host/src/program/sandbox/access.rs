@@ -218,7 +218,9 @@ impl AccessList {
         for _ in 0..LINKS_MAX {
             let Some((link, target, rest)) = first_link(&path) else { break };
             path = link.with_file_name("").join(&target).join(&rest);
-            match rest.iter().next().filter(|_| SHARED.iter().any(|it| link == Path::new(it))) {
+            let is_shared = SHARED.iter().any(|folder| link == Path::new(folder));
+            let inside = if is_shared { rest.iter().next() } else { None };
+            match inside {
                 // The program's private folder replaces this link.
                 Some(next) => self.links.insert(link.join(next), resolve(&link).join(next)),
                 None => self.links.insert(link, target),
@@ -230,7 +232,8 @@ impl AccessList {
 
 /// Returns the first link in an absolute path, its target, and the rest of the path.
 fn first_link(path: &Path) -> Option<(PathBuf, PathBuf, PathBuf)> {
-    let (mut walked, mut rest) = (PathBuf::new(), path.components());
+    let mut walked = PathBuf::new();
+    let mut rest = path.components();
     while let Some(component) = rest.next() {
         match component {
             Component::ParentDir => drop(walked.pop()),
@@ -249,14 +252,16 @@ fn find_closed(
     is_closed: impl Fn(&Path) -> bool,
     found: &mut BTreeSet<PathBuf>,
 ) -> bool {
-    let (mut folders, mut seen) = (VecDeque::from([folder.to_owned()]), 0);
+    let mut folders = VecDeque::from([folder.to_owned()]);
+    let mut seen = 0;
     while let Some(folder) = folders.pop_front() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             seen += 1;
             if seen > SEARCH_MAX {
                 return false;
             }
-            let (path, is_folder) = (entry.path(), entry.file_type().is_ok_and(|it| it.is_dir()));
+            let path = entry.path();
+            let is_folder = entry.file_type().is_ok_and(|it| it.is_dir());
             if is_folder && has_config(&path) || is_closed(&path) {
                 found.insert(path);
             } else if is_folder && !needs::is_packages(&path) && path != Path::new("/proc") {
@@ -297,7 +302,8 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     let resolved = path.ancestors().find_map(|ancestor| {
-        let (resolved, rest) = (ancestor.canonicalize().ok()?, path.strip_prefix(ancestor).ok()?);
+        let resolved = ancestor.canonicalize().ok()?;
+        let rest = path.strip_prefix(ancestor).ok()?;
         Some(resolved.iter().chain(rest).collect())
     });
     resolved.unwrap_or_else(|| path.to_owned())

@@ -303,8 +303,8 @@ impl Denials {
                 }
                 rules.insert(call as _, cases.into_iter().map(rule).collect::<Result<_, _>>()?);
             }
-            let (denied, arch) =
-                (SeccompAction::Errno(error.cast_unsigned()), std::env::consts::ARCH);
+            let denied = SeccompAction::Errno(error.cast_unsigned());
+            let arch = std::env::consts::ARCH;
             let filter = SeccompFilter::new(rules, SeccompAction::Allow, denied, arch.try_into()?)?;
             filters.push(filter.try_into()?);
         }

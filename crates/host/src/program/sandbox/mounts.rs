@@ -56,7 +56,8 @@ pub(super) const HOST: &str = "/.host";
 /// With `maps_user`, both become the agreed user. The child also gets the capabilities `further`.
 pub(super) fn prepare(pids: bool, maps_user: bool, further: CapabilitySet) -> io::Result<()> {
     if maps_user || !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
-        let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+        let user = geteuid().as_raw();
+        let group = getegid().as_raw();
         unshare(UnshareFlags::NEWUSER).map_err(context("a user namespace"))?;
         let map = |own| format!("{} {own} 1", if maps_user { AGREED_ID } else { own });
         let settings =
@@ -128,7 +129,8 @@ fn build(
     let mut writable = vec![below(NEW, Path::new("/dev/pts"))];
     for name in SHARED {
         let target = below(NEW, Path::new(name));
-        match home.filter(|_| name != "/dev/shm") {
+        let on_disk = if name == "/dev/shm" { None } else { home };
+        match on_disk {
             // These folders are on disk, where a large file costs no memory.
             Some(home) => {
                 let source = below(OLD, &below(files::private(home), Path::new(name)));
@@ -142,7 +144,8 @@ fn build(
     }
     mount_devices()?;
     if let Some((home, alias)) = home.zip(alias) {
-        let (source, target) = (below(OLD, home), below(NEW, alias));
+        let source = below(OLD, home);
+        let target = below(NEW, alias);
         bind(&source, &target)?;
         if files::agreed(&source).exists() {
             bind(&files::agreed(&source), &files::agreed(&target))?;
@@ -185,7 +188,8 @@ fn graft(root: &Path, folder: &Path, open: &mut Vec<PathBuf>) -> io::Result<()> 
     let scaffold = fs::metadata(NEW)?.dev();
     for entry in fs::read_dir(below(root, folder))? {
         let entry = entry?;
-        let (path, kind) = (folder.join(entry.file_name()), entry.file_type()?);
+        let path = folder.join(entry.file_name());
+        let kind = entry.file_type()?;
         let target = below(NEW, &path);
         match target.symlink_metadata() {
             _ if path == Path::new("/dev") => {}
@@ -212,7 +216,8 @@ fn graft(root: &Path, folder: &Path, open: &mut Vec<PathBuf>) -> io::Result<()> 
 }
 
 pub(super) fn mount_proc() -> io::Result<()> {
-    let (target, flags) = (below(NEW, Path::new("/proc")), safe_flags() | MountFlags::NOEXEC);
+    let target = below(NEW, Path::new("/proc"));
+    let flags = safe_flags() | MountFlags::NOEXEC;
     fs::create_dir_all(&target)?;
     mount("proc", &target, "proc", flags, None).map_err(context("/proc"))
 }
@@ -282,10 +287,11 @@ struct MountLine {
 fn parse_mount(line: &[u8]) -> Option<MountLine> {
     let mut columns = line.split(|byte| *byte == b' ');
     let id = str::from_utf8(columns.next()?).ok()?.parse().ok()?;
-    let (mut escaped, options) = (columns.nth(3)?, columns.next()?);
+    let mut escaped = columns.nth(3)?;
+    let options = columns.next()?;
     let mut path = Vec::new();
     while let Some((byte, rest)) = escaped.split_first() {
-        let digits = rest.get(..3).filter(|_| *byte == b'\\');
+        let digits = if *byte == b'\\' { rest.get(..3) } else { None };
         let code = digits.and_then(|it| u8::from_str_radix(str::from_utf8(it).ok()?, 8).ok());
         path.push(code.unwrap_or(*byte));
         escaped = if code.is_some() { rest.get(3..)? } else { rest };

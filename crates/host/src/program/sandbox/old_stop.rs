@@ -174,7 +174,8 @@ fn dies_of_sigterm(id: i32) -> bool {
 /// Sends `SIGTERM` to the children that have left this process's group, once no other child is
 /// left. So a database outlives its client. `signalled` holds those that got it before.
 fn terminate_daemons(signalled: &mut BTreeSet<i32>) {
-    let (own_group, children) = (group_of(getpid().as_raw_pid()), children());
+    let own_group = group_of(getpid().as_raw_pid());
+    let children = children();
     if children.iter().all(|it| group_of(*it) != own_group) {
         for child in
             children.into_iter().filter(|it| signalled.insert(*it)).filter_map(Pid::from_raw)

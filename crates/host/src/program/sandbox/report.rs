@@ -14,7 +14,8 @@ impl KernelFeatures {
     /// Returns the protections that apply to a program with these exceptions.
     pub fn status(&self, exceptions: &SandboxExceptions) -> SandboxStatus {
         let fallbacks = Fallbacks::of(self, exceptions);
-        let (mut enforced, mut not_enforced) = (Vec::new(), Vec::new());
+        let mut enforced = Vec::new();
+        let mut not_enforced = Vec::new();
         for (name, is_enforced, reason) in self.protections(fallbacks) {
             if is_enforced {
                 enforced.push(name.to_owned());
@@ -42,7 +43,8 @@ impl KernelFeatures {
 
     /// Returns each protection's name, whether it is enforced, and the consequence if it is not.
     fn protections(&self, fallbacks: Fallbacks) -> [(&'static str, bool, &'static str); 8] {
-        let (abi, mounts) = (self.landlock, self.has_mounts());
+        let abi = self.landlock;
+        let mounts = self.has_mounts();
         let signals = if fallbacks.signals {
             "seccomp protects only processes and threads that ran before the program; the rest \
              needs Linux 6.12 or namespaces"

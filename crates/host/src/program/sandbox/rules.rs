@@ -29,7 +29,8 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
     if !sandbox.is_sealed() {
         read |= all & AccessFs::ResolveUnix;
     }
-    let (network, scopes) = (AccessNet::from_all(abi), Scope::from_all(abi));
+    let network = AccessNet::from_all(abi);
+    let scopes = Scope::from_all(abi);
     let mut rules = Ruleset::default().handle_access(all)?;
     if !network.is_empty() {
         rules = rules.handle_access(network)?;

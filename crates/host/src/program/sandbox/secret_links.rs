@@ -14,7 +14,8 @@ const ENTRIES_MAX: usize = 20_000;
 impl SecretFolders {
     /// Returns the paths to close for a program whose private folder is `home`.
     pub(super) fn link_targets(&self, home: &Path) -> io::Result<BTreeSet<PathBuf>> {
-        let (home, mut closed) = (resolve(absolute(home)?), BTreeSet::new());
+        let home = resolve(absolute(home)?);
+        let mut closed = BTreeSet::new();
         for link in self.data.iter().flat_map(entries).filter(|path| path.is_symlink()) {
             closed.extend(secret_paths(target_of(&link)?, &home));
         }

@@ -209,7 +209,8 @@ impl Supervisor {
     }
 
     pub(super) fn sleep(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        let (pipe, readable) = (stdin(), PollFlags::POLLIN);
+        let pipe = stdin();
+        let readable = PollFlags::POLLIN;
         let of_pipe = if self.is_busy { PollFlags::empty() } else { readable };
         let orders = self.tracer.as_mut().and_then(Tracer::prepare_sleep);
         let of_orders = if orders.is_some() { readable } else { PollFlags::empty() };

@@ -67,7 +67,8 @@ impl StateFile {
             }
             let packed = open_bytes(path)?;
             let (manifest, _) = read_head(&mut packed.reader())?;
-            let (digest, bytes) = (hash_packed(&packed)?, packed.length()?);
+            let digest = hash_packed(&packed)?;
+            let bytes = packed.length()?;
             let state = PackedState { next: manifest.next, digest, bytes };
             Ok(Self { state, version: manifest.version, time: manifest.time, path: path.into() })
         };
@@ -118,7 +119,8 @@ impl KeptStates {
     /// Reads the signatures beside a state, without verifying them. A damaged file has none.
     pub fn signatures(&self, state: &PackedState) -> StateSignatures {
         let read = || {
-            let (file, mut bytes) = (File::open(self.signatures_path(state)).ok()?, Vec::new());
+            let file = File::open(self.signatures_path(state)).ok()?;
+            let mut bytes = Vec::new();
             file.take(SIGNATURES_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
             StateSignatures::from_wire(&bytes, SIGNATURES_BYTES_MAX).ok()
         };

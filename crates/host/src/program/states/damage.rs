@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn a_fetched_state_is_unpacked_again_unless_its_file_is_damaged_too() {
-        let (source, target) = (replica(3), replica(3));
+        let source = replica(3);
+        let target = replica(3);
         checkpoint(&source, 9, "tea");
         let states = &target.states;
         states.start_point(&target.plan).unwrap();
@@ -154,10 +155,8 @@ mod tests {
             (states.adopt_fetched(&state), states.set_damaged_states_aside()),
             (Ok(true), Ok(false))
         );
-        let (data, file) = (
-            states.path().join("kept-9/work/shop.db"),
-            states.state_path(state.next, &state.digest),
-        );
+        let data = states.path().join("kept-9/work/shop.db");
+        let file = states.state_path(state.next, &state.digest);
         flip_last_bit(&data);
         assert_eq!(
             (states.set_damaged_states_aside(), kept(states)),

@@ -151,7 +151,8 @@ impl FolderIndex {
         edition: u8,
     ) -> io::Result<()> {
         let ids = ContentIds::of(kept);
-        let (found, shipped) = (list_state(kept, edition)?, list(shipped, ROOTS[0], edition)?);
+        let found = list_state(kept, edition)?;
+        let shipped = list(shipped, ROOTS[0], edition)?;
         let mut deleted = previous.deleted;
         deleted.extend(shipped.keys().cloned());
         deleted.retain(|name| !found.contains_key(name) && !is_local_name(path_of(name), edition));
@@ -160,7 +161,8 @@ impl FolderIndex {
         for (name, (_, metadata)) in &found {
             names.entry((metadata.dev(), metadata.ino())).or_default().push(name);
         }
-        let (mut entries, mut times) = (BTreeMap::new(), Vec::new());
+        let mut entries = BTreeMap::new();
+        let mut times = Vec::new();
         for (name, (path, metadata)) in &found {
             if metadata.mode() & 0o400 == 0 {
                 files::restore_permissions(path, 0o400);

@@ -32,8 +32,8 @@ impl KeptStates {
         if !is_owner {
             return pack(folder, manifest, shipped.as_deref(), hash_file);
         }
-        let (ids, mut cache) =
-            (ContentIds::of(folder), HashCache::read(self.path().join(HASHES_FILE)));
+        let ids = ContentIds::of(folder);
+        let mut cache = HashCache::read(self.path().join(HASHES_FILE));
         let packed = pack(folder, manifest, shipped.as_deref(), |file| {
             let hash = cache.kept(file, ids.id(&short(file)?.metadata()?))?;
             if hash.is_none() {

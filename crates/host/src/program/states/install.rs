@@ -19,7 +19,9 @@ use std::{fs, io, path::Path, time::SystemTime};
 impl ProgramPlan {
     /// Recreates the program's folder, and gives its files this modification time.
     pub(crate) fn create_folder(&self, time: Option<SystemTime>) -> Result<(), FilesError> {
-        if let Some(files) = self.files.as_ref().filter(|_| self.rules().contained) {
+        if let Some(files) = self.files.as_ref()
+            && self.rules().contained
+        {
             linked::relink(files).map_err(FilesError::at(files))?;
         }
         match (&self.inherits, &self.files) {
@@ -53,7 +55,8 @@ impl InheritedFiles {
         time: Option<SystemTime>,
         rules: Preamble,
     ) -> Result<(), FilesError> {
-        let (_lock, spare) = (lock_folder(&self.kept)?, files::spare(home));
+        let _lock = lock_folder(&self.kept)?;
+        let spare = files::spare(home);
         files::keep_as_spare(home)?;
         files::recreate(home, None, time)?;
         if let Some(stored) = &self.spare {
@@ -94,7 +97,8 @@ impl InheritedFiles {
         new_files: &Path,
         time: Option<SystemTime>,
     ) -> Result<(), FilesError> {
-        let (work, to_error) = (files::work(home), FilesError::at(home));
+        let work = files::work(home);
+        let to_error = FilesError::at(home);
         let Some(shipped) = &self.shipped else { return files::copy(new_files, &work, time) };
         copy_all(&self.kept.join("work"), &work).map_err(&to_error)?;
         copy_all(&self.kept.join("home"), &files::user_home(home)).map_err(&to_error)?;
@@ -107,7 +111,8 @@ impl InheritedFiles {
             }
         }
         for path in list_files(new_files).map_err(&to_error)? {
-            let (from, to) = (new_files.join(&path), work.join(&path));
+            let from = new_files.join(&path);
+            let to = work.join(&path);
             if to.symlink_metadata().is_err() {
                 to.parent().map_or(Ok(()), fs::create_dir_all).map_err(&to_error)?;
                 copy_entry(&from, &to).map_err(&to_error)?;
@@ -125,7 +130,8 @@ fn set_all_times(folder: &Path, time: SystemTime) -> io::Result<()> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(short(&folder)?)? {
             let entry = entry?;
-            let (path, kind) = (folder.join(entry.file_name()), entry.file_type()?);
+            let path = folder.join(entry.file_name());
+            let kind = entry.file_type()?;
             if kind.is_dir() {
                 folders.push(path);
             } else if kind.is_file() && !files::is_python(&path) {

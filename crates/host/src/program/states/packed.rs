@@ -77,10 +77,12 @@ pub(crate) fn pack(
     mut hash_file: impl FnMut(&Path) -> io::Result<Digest>,
 ) -> io::Result<(Digest, Vec<u8>)> {
     let is_by_file = folder.join(BY_FILE_MARK).try_exists()?;
-    let (index, mut head) = (FolderIndex::read(folder)?, Piece::default());
+    let index = FolderIndex::read(folder)?;
+    let mut head = Piece::default();
     let mut end = Piece { bytes: borsh::to_vec(&b""[..])?, ..Piece::default() };
     if index.is_some() {
-        (end.file, end.length) = (TIMES_FILE.into(), folder.join(TIMES_FILE).metadata()?.len());
+        end.file = TIMES_FILE.into();
+        end.length = folder.join(TIMES_FILE).metadata()?.len();
         let magic = if is_by_file { BY_FILE_MAGIC } else { TIMED_MAGIC };
         (magic, end.length / FileTime::BYTES as u64).serialize(&mut head.bytes)?;
     } else {
@@ -106,15 +108,17 @@ pub(crate) fn pack(
 }
 
 fn piece_of(folder: &Path, path: &Path, kind: EntryKind) -> io::Result<Piece> {
-    let (name, mut piece, mut target) = (path.as_os_str().as_bytes(), Piece::default(), Vec::new());
+    let name = path.as_os_str().as_bytes();
+    let mut piece = Piece::default();
+    let mut target = Vec::new();
     match kind {
         EntryKind::Folder => {}
         EntryKind::Link => {
             target = fs::read_link(short(&folder.join(path))?)?.into_os_string().into_vec()
         }
         EntryKind::File | EntryKind::Executable => {
-            (piece.file, piece.length) =
-                (name.into(), short(&folder.join(path))?.metadata()?.len());
+            piece.file = name.into();
+            piece.length = short(&folder.join(path))?.metadata()?.len();
         }
     }
     (name, kind, piece.length + target.len() as u64).serialize(&mut piece.bytes)?;
@@ -124,7 +128,8 @@ fn piece_of(folder: &Path, path: &Path, kind: EntryKind) -> io::Result<Piece> {
 
 /// Reads all of a state, and returns the hash that [`pack`] returned for it.
 pub(crate) fn hash_packed(state: &StateBytes) -> io::Result<Digest> {
-    let (mut head, mut hash) = (Vec::new(), Hasher::new());
+    let mut head = Vec::new();
+    let mut hash = Hasher::new();
     state.copy(0, HEAD_BYTES as u64, &mut head)?;
     let mut hashed = state.reader().take(times_offset(&head, state.length()?));
     if head.starts_with(&BY_FILE_MAGIC) {
@@ -181,12 +186,14 @@ fn list(
     shipped: Option<&Path>,
     index: Option<&FolderIndex>,
 ) -> io::Result<Vec<(PathBuf, EntryKind)>> {
-    let (mut found, mut folders) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut folders = Vec::new();
     folders.extend(ROOTS.iter().map(PathBuf::from).filter(|root| folder.join(root).exists()));
     while let Some(parent) = folders.pop() {
         for entry in fs::read_dir(short(&folder.join(&parent))?)? {
             let entry = entry?;
-            let (path, kind) = (parent.join(entry.file_name()), entry.file_type()?);
+            let path = parent.join(entry.file_name());
+            let kind = entry.file_type()?;
             let is_omitted = match index {
                 Some(index) => !index.needs(&path),
                 None => {
@@ -395,7 +402,8 @@ mod tests {
             }
         }
         for position in 0..layout.len() {
-            let (mut damaged, mut read) = (layout.clone(), Vec::new());
+            let mut damaged = layout.clone();
+            let mut read = Vec::new();
             damaged[position] ^= 0xff;
             if let Ok(state) = open(folder.path(), &damaged)
                 && state.copy(0, u64::MAX, &mut read).is_ok()
@@ -407,7 +415,8 @@ mod tests {
 
     #[test]
     fn equal_states_have_the_same_hash_and_unpack_completely() {
-        let (one, other) = (instance_folder("1"), instance_folder("2"));
+        let one = instance_folder("1");
+        let other = instance_folder("2");
         let (file, digest) = pack_folder(one.path());
         assert_eq!(digest, pack_folder(other.path()).1);
         assert_eq!(digest, quorate_proof::sha256(&fs::read(&file).unwrap()));
@@ -428,7 +437,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("work")).unwrap();
         fs::write(folder.path().join("work/a"), "tea").unwrap();
-        let (header, number) = (b"quorate-instance-state/1", u64::to_le_bytes);
+        let header = b"quorate-instance-state/1";
+        let number = u64::to_le_bytes;
         let manifest = [&number(9)[..], &number(1), &[7; 32], &[1], &[7; 32]].concat();
         let file = [&b"\x06\0\0\0work/a\x01"[..], &number(3), b"tea"].concat();
         let expected = [&header[..], &manifest, &file, &[0; 4]].concat();

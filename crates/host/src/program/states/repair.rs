@@ -89,14 +89,16 @@ mod tests {
     #[test]
     fn the_state_of_a_quorum_replaces_all_from_its_entry_on_and_the_instance_must_restart() {
         for has_later in [false, true] {
-            let (source, target) = (replica(3), replica(3));
+            let source = replica(3);
+            let target = replica(3);
             checkpoint(&source, 9, "tea");
             checkpoint(&target, 5, "milk");
             checkpoint(&target, 9, "tee");
             if has_later {
                 checkpoint(&target, 12, "tee and milk");
             }
-            let (states, home) = (&target.states, &target.plan.home);
+            let states = &target.states;
+            let home = &target.plan.home;
             let start = states.start_point(&target.plan).unwrap();
             states.plan(&start, &target.plan).unwrap().create_folder(None).unwrap();
             assert!(!states.has_discarded(&start));
@@ -121,7 +123,8 @@ mod tests {
 
     #[test]
     fn no_earlier_edition_follows_a_quorum_and_a_forged_file_replaces_nothing() {
-        let (source, target) = (replica(2), replica(2));
+        let source = replica(2);
+        let target = replica(2);
         checkpoint(&source, 9, "tea");
         checkpoint(&target, 9, "tee");
         assert_eq!(target.states.follows_quorum_from(), Some(Index(10)));

@@ -52,7 +52,8 @@ impl ServedFiles {
     }
 
     fn move_and_mark(&self) -> io::Result<()> {
-        let (mark, previous) = (self.home.join(UNCHECKED), self.home.join(PREVIOUS));
+        let mark = self.home.join(UNCHECKED);
+        let previous = self.home.join(PREVIOUS);
         if mark.try_exists()? {
             return Ok(());
         }
@@ -60,7 +61,8 @@ impl ServedFiles {
             write(&mark, "")?;
         }
         for name in ROOTS {
-            let (from, to) = (self.home.join(name), previous.join(name));
+            let from = self.home.join(name);
+            let to = previous.join(name);
             if from.try_exists()? {
                 make_folder(&previous)?;
                 files::remove_written(&to)?;
@@ -122,7 +124,8 @@ impl ServedFiles {
     /// acceptance, or of a later write that it loses. An acceptance may cover all later reads, and
     /// must not cost a copy for each restart.
     pub(crate) fn pass_difference(&self, entry: Index, reason: Index) -> Result<(), FilesError> {
-        let (note, previous) = (self.home.join(ACCEPTED), self.home.join(PREVIOUS));
+        let note = self.home.join(ACCEPTED);
+        let previous = self.home.join(PREVIOUS);
         let noted = fs::read_to_string(&note).ok().and_then(|text| text.parse::<u64>().ok());
         if noted >= Some(reason.0) {
             return Ok(());

@@ -71,8 +71,8 @@ impl<V: BorshDeserialize + BorshSerialize> StampTable<V> {
 
     /// A table that is missing, damaged or out of its scope is empty.
     fn read(path: &Path) -> Self {
-        let (empty, bytes) =
-            (Self::new(path.parent().unwrap_or(path)), fs::read(path).unwrap_or_default());
+        let empty = Self::new(path.parent().unwrap_or(path));
+        let bytes = fs::read(path).unwrap_or_default();
         let intact = bytes.split_first_chunk().filter(|(sum, rest)| **sum == sha256(rest).0);
         let stored = intact.and_then(|(_, rest)| borsh::from_slice::<Self>(rest).ok());
         stored.filter(|stored| stored.scope == empty.scope).unwrap_or(empty)
@@ -181,7 +181,8 @@ mod tests {
     fn a_table_counts_only_whole_in_its_boot_and_on_a_trusted_file_system() {
         assert_eq!(scope_of(Path::new("/proc")), None);
         let folder = tempfile::tempdir().unwrap();
-        let (mut table, path) = (ContentIds::new(folder.path()), folder.path().join(STAMPS_FILE));
+        let mut table = ContentIds::new(folder.path());
+        let path = folder.path().join(STAMPS_FILE);
         let stamp = Stamp { inode: 1, length: 2, changed: (3, 4) };
         table.rows.insert(stamp, stamp);
         table.write(&path);

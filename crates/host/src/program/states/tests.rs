@@ -112,8 +112,8 @@ fn owned(files: &[(&str, &str)]) -> Vec<(String, String)> {
 
 #[test]
 fn a_version_is_identified_by_its_command_and_files_but_not_their_location() {
-    let (one, other) =
-        (Fixture::new(&[("a", "1"), ("b", "2")]), Fixture::new(&[("b", "2"), ("a", "1")]));
+    let one = Fixture::new(&[("a", "1"), ("b", "2")]);
+    let other = Fixture::new(&[("b", "2"), ("a", "1")]);
     let version = one.add("run");
     assert_eq!(version, other.add("run"));
     assert_ne!(version, other.add("run it"));
@@ -158,7 +158,8 @@ fn a_new_version_begins_with_what_the_old_one_wrote() {
 #[test]
 fn a_version_that_executed_no_request_leaves_no_state() {
     let fixture = Fixture::new(&[("app", "one")]);
-    let (first, home) = (fixture.start().0, &fixture.plan.home);
+    let first = fixture.start().0;
+    let home = &fixture.plan.home;
     fixture.program_writes("data", "1");
     let broken = fixture.add("broken");
     fixture.states.switch(home, &first, true, &at(5, broken)).unwrap();

@@ -214,8 +214,8 @@ impl Attributes {
         real: Option<&Metadata>,
         now: Option<Duration>,
     ) -> Option<()> {
-        let (mode, links) =
-            (words[3] >> if stat.answer.is_statx { 32 } else { 0 }, words[2] as u32);
+        let mode = words[3] >> if stat.answer.is_statx { 32 } else { 0 };
+        let links = words[2] as u32;
         let (inode, size, modified, times) =
             if stat.answer.is_statx { (4, 5, 14, 8..16) } else { (1, 6, 11, 9..15) };
         let is_folder = mode as u32 & libc::S_IFMT == libc::S_IFDIR;

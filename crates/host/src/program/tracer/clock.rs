@@ -122,7 +122,9 @@ impl Clock {
 
     /// Notes that the program starts under the time that was announced last, if any.
     pub(super) fn on_start(&mut self) {
-        if let Some(clock) = self.request.as_mut().filter(|_| self.edition > 0) {
+        if let Some(clock) = self.request.as_mut()
+            && self.edition > 0
+        {
             clock.lease = START_LEASE;
         }
     }
@@ -209,7 +211,10 @@ impl Clock {
             (libc::SYS_timerfd_settime, [timer, _, setting, ..]) => {
                 let id = thread.number_in(format_args!("fdinfo/{}", timer as i32), "clockid:")?;
                 // The first expiry follows the interval. Zero stops the timer.
-                let address = setting.checked_add(16).filter(|_| WALL_CLOCKS.contains(&id))?;
+                if !WALL_CLOCKS.contains(&id) {
+                    return None;
+                }
+                let address = setting.checked_add(16)?;
                 read_timespec(thread, address).filter(|it| !it.is_zero())?;
                 let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
                 // No request waits for a later timer.
@@ -219,7 +224,8 @@ impl Clock {
                 Some(action)
             }
             (libc::SYS_futex, [_, _, _, address, ..]) if edition > 0 => {
-                let (deadline, request) = (read_timespec(thread, address)?, clock.start.number);
+                let deadline = read_timespec(thread, address)?;
+                let request = clock.start.number;
                 shift_deadline(thread, address, clock.now(thread))?;
                 Some(Action::Finish(AfterCall::Wait(PendingWait { address, deadline, request })))
             }
@@ -286,14 +292,16 @@ impl RequestClock {
         if edition < 2 || length >= SLEEP_MIN || length.is_zero() {
             return self.sleep(thread, length);
         }
-        let (deadline, since) = (self.now(thread) + length, Instant::now());
+        let deadline = self.now(thread) + length;
+        let since = Instant::now();
         let wait = self.short_waits.entry(thread).or_insert(ShortWait {
             deadline,
             since,
             was_stuck: false,
         });
         if wait.deadline != deadline {
-            (wait.deadline, wait.since) = (deadline, since);
+            wait.deadline = deadline;
+            wait.since = since;
         } else if wait.since.elapsed() >= if wait.was_stuck { length } else { STUCK_AFTER } {
             wait.was_stuck = true;
             // The number of calls in the loop varies, so they no longer count.
@@ -415,7 +423,8 @@ mod tests {
 
     #[test]
     fn a_short_deadline_arrives_from_edition_2_on_but_a_short_poll_moves_nothing() {
-        let (thread, length) = (Thread(nix::unistd::Pid::from_raw(1)), Duration::from_millis(50));
+        let thread = Thread(nix::unistd::Pid::from_raw(1));
+        let length = Duration::from_millis(50);
         for edition in [1, 2] {
             let mut clock = RequestClock::new(RequestStarts::default().begin(UnixMillis(7)), false);
             for (waited, moved) in [(Duration::ZERO, 0), (STUCK_AFTER, 1), (length, 2)] {

@@ -52,7 +52,9 @@ pub(super) struct Deaths {
 
 impl Deaths {
     pub(super) fn new(init: i32, edition: u8) -> Self {
-        let (killed, sending, dependents) = Default::default();
+        let killed = Default::default();
+        let sending = Default::default();
+        let dependents = Default::default();
         let init = Thread(Pid::from_raw(init));
         Self {
             init,

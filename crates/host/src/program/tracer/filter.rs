@@ -125,7 +125,8 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     if program.timers.is_some() {
         add_timers(&mut rules)?;
     }
-    let (others, chosen) = (SeccompAction::Allow, SeccompAction::Trace(0));
+    let others = SeccompAction::Allow;
+    let chosen = SeccompAction::Trace(0);
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
 }
 

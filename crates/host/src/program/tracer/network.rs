@@ -96,7 +96,10 @@ impl Sockets {
 
 impl Network {
     pub(super) fn new(program: &TracedProgram) -> Self {
-        let (notices, listeners, connections, ipv6_only) = Default::default();
+        let notices = Default::default();
+        let listeners = Default::default();
+        let connections = Default::default();
+        let ipv6_only = Default::default();
         Self {
             edition: program.edition,
             port: program.seen_port,
@@ -115,7 +118,8 @@ impl Network {
     }
 
     pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
-        let (thread, [socket, at, length_at, option_at, ..]) = (call.thread, call.arguments);
+        let thread = call.thread;
+        let [socket, at, length_at, option_at, ..] = call.arguments;
         // Answering here saves the stop at the call's end.
         if call.number == libc::SYS_getsockname
             && self.on_loopback.has(thread, socket)
@@ -163,7 +167,8 @@ impl Network {
 
     /// Returns an option that the call's socket needs before the call runs.
     fn missing_option(&mut self, call: &SystemCall) -> Option<SocketOption> {
-        let (thread, [socket, ..]) = (call.thread, call.arguments);
+        let thread = call.thread;
+        let [socket, ..] = call.arguments;
         // A connection inherits the option from its listener.
         if matches!(call.number, libc::SYS_listen | libc::SYS_connect)
             && let Some(undelayed) = &self.undelayed
@@ -184,7 +189,8 @@ impl Network {
 
     /// Whether other machines could send to the call's socket afterwards.
     fn opens_port(&self, call: &SystemCall) -> bool {
-        let (thread, [socket, at, ..]) = (call.thread, call.arguments);
+        let thread = call.thread;
+        let [socket, at, ..] = call.arguments;
         let is_own = |address: Address| self.table.real(address.value.port()).is_some();
         match call.number {
             libc::SYS_listen => {
@@ -241,7 +247,7 @@ impl Network {
 
     fn connect(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
         let port = address.value.port();
-        let real = self.table.real(port).filter(|_| address.is_local());
+        let real = if address.is_local() { self.table.real(port) } else { None };
         let is_gate = address.is_local() && self.gate_port == Some(port);
         if real.is_none() && !is_gate && is_tcp(thread, socket) {
             self.notices.print(Notice::OutsideCall(address.value));
@@ -263,7 +269,8 @@ impl Network {
         if [self.table.real(self.port), self.gate_port].contains(&Some(peer)) {
             return Some(false);
         }
-        let (inode, port) = (Sockets::inode(thread, socket)?, self.table.real(self.port)?);
+        let inode = Sockets::inode(thread, socket)?;
+        let port = self.table.real(self.port)?;
         let is_found = listener::has_connection(port, inode);
         self.connections.set(thread, socket, is_found);
         Some(is_found)

@@ -38,8 +38,10 @@ impl Streams {
     }
 
     fn draw(&mut self, stream: u64, size: usize) -> Option<Vec<u8>> {
-        let (key, seed) = (self.key.as_ref()?, self.seed?);
-        let (draws, mut bytes) = (self.draws.entry(stream).or_default(), Vec::new());
+        let key = self.key.as_ref()?;
+        let seed = self.seed?;
+        let draws = self.draws.entry(stream).or_default();
+        let mut bytes = Vec::new();
         for block in 0..size.div_ceil(32) as u64 {
             let numbers = [stream, *draws, block].map(u64::to_be_bytes);
             let message = [LABEL, &seed.0, numbers.as_flattened()].concat();

@@ -58,7 +58,8 @@ impl Thread {
     }
 
     pub(super) fn read(self, address: u64, len: usize) -> Option<Vec<u8>> {
-        let (mut bytes, remote) = (vec![0; len], RemoteIoVec { base: address as usize, len });
+        let mut bytes = vec![0; len];
+        let remote = RemoteIoVec { base: address as usize, len };
         let read = process_vm_readv(self.0, &mut [IoSliceMut::new(&mut bytes)], &[remote]);
         (read == Ok(len)).then_some(bytes)
     }
@@ -120,7 +121,8 @@ impl Thread {
     }
 
     pub(super) fn read_words<const N: usize>(self, address: u64) -> Option<[u64; N]> {
-        let (bytes, mut words) = (self.read(address, 8 * N)?, [0; N]);
+        let bytes = self.read(address, 8 * N)?;
+        let mut words = [0; N];
         for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(8)) {
             *word = u64::from_ne_bytes(bytes.try_into().ok()?);
         }

@@ -48,21 +48,29 @@ const STUB: [&[u8]; 27] = [
 pub(super) fn replace(thread: Thread, entry: u64, kernel: u64) -> Option<()> {
     // Its section headers come last. They are executable memory that no loader reads.
     let [sections_at, _, sizes] = thread.read_words(kernel.checked_add(40)?)?;
-    let (sections_bytes, mut stub) = (64 * (sizes >> 32 & 0xff), STUB.concat());
-    let length = u16::try_from(sections_at.checked_add(sections_bytes)?)
-        .ok()
-        .filter(|_| stub.len() as u64 <= sections_bytes)?;
+    let sections_bytes = 64 * (sizes >> 32 & 0xff);
+    let mut stub = STUB.concat();
+    if stub.len() as u64 > sections_bytes {
+        return None;
+    }
+    let length = u16::try_from(sections_at.checked_add(sections_bytes)?).ok()?;
     let real_clock =
         clock_offset(&thread.read(kernel, length.into())?).and_then(|it| kernel.checked_add(it));
     let address = kernel + sections_at;
     stub.resize(stub.len().next_multiple_of(8), 0);
     thread.patch(address, &stub)?;
     let mut registers = ptrace::getregs(thread.0).ok()?;
-    (registers.r12, registers.r13, registers.r14) = (registers.rip, entry, ROWS_AT);
-    (registers.rdi, registers.rsi, registers.r15) = (0, MAPPED_BYTES, real_clock.unwrap_or(0));
-    (registers.rdx, registers.r10) =
-        ((libc::PROT_READ | libc::PROT_EXEC) as u64, libc::MAP_SHARED as u64);
-    (registers.r8, registers.r9, registers.rip) = (DESCRIPTOR as u64, 0, address);
+    registers.r12 = registers.rip;
+    registers.r13 = entry;
+    registers.r14 = ROWS_AT;
+    registers.rdi = 0;
+    registers.rsi = MAPPED_BYTES;
+    registers.r15 = real_clock.unwrap_or(0);
+    registers.rdx = (libc::PROT_READ | libc::PROT_EXEC) as u64;
+    registers.r10 = libc::MAP_SHARED as u64;
+    registers.r8 = DESCRIPTOR as u64;
+    registers.r9 = 0;
+    registers.rip = address;
     ptrace::setregs(thread.0, registers).ok()
 }
 

@@ -12,7 +12,8 @@ impl ProgramVersions {
     /// Returns the hash and the command line of a stored version with each value of [`AGAIN`].
     fn copies_of(&self, version: &Digest) -> io::Result<Vec<(Digest, String)>> {
         let folder = self.folder(version);
-        let (command, files) = (fs::read_to_string(folder.join("line"))?, folder.join("files"));
+        let command = fs::read_to_string(folder.join("line"))?;
+        let files = folder.join("files");
         let (rules, line) = Preamble::split(&command).map_err(io::Error::other)?;
         let listed = hash_files(&rules, &files, &files)?;
         if hash_version(&command, &listed)? != *version {

@@ -23,7 +23,8 @@ impl ProgramVersions {
 
     fn has_own_hash(&self, version: &Digest) -> io::Result<bool> {
         let folder = self.folder(version);
-        let (command, files) = (fs::read_to_string(folder.join("line"))?, folder.join("files"));
+        let command = fs::read_to_string(folder.join("line"))?;
+        let files = folder.join("files");
         let matches = |rules: &Preamble| -> io::Result<bool> {
             Ok(hash_version(&command, &hash_files(rules, &files, &files)?)? == *version)
         };

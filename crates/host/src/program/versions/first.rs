@@ -124,11 +124,13 @@ impl ProgramVersions {
 
     /// Notes those hashes, unless that was done before.
     pub(crate) fn note_first_hashes(&self) -> io::Result<()> {
-        let (None, Some(version)) = (self.first_hashes(), self.stored_first()) else {
+        if self.first_hashes().is_some() {
             return Ok(());
-        };
+        }
+        let Some(version) = self.stored_first() else { return Ok(()) };
         let folder = self.folder(&version);
-        let (command, files) = (fs::read_to_string(folder.join("line"))?, folder.join("files"));
+        let command = fs::read_to_string(folder.join("line"))?;
+        let files = folder.join("files");
         write(
             &folder.join(FILES_HASH_FILE),
             VersionHashes::of_copy(&command, &files, &files)?.files.to_wire(),

@@ -135,7 +135,8 @@ impl ProgramVersions {
         plan: &ProgramPlan,
     ) -> Result<(), FilesError> {
         let rules = plan.rules();
-        if let (Some(root), Some(archive)) = (rules.root_id(), &plan.root)
+        if let Some(root) = rules.root_id()
+            && let Some(archive) = &plan.root
             && archive.exists()
         {
             self.roots().add(root, archive)?;

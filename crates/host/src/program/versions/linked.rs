@@ -112,7 +112,8 @@ fn replace_link(files: &Path, name: &Path, target: &Path) -> io::Result<()> {
 impl LinkedFiles {
     /// Finds what belongs beside `copy`, which is a copy of the files `from`, or those files.
     pub(crate) fn find(copy: &Path, from: &Path) -> io::Result<Self> {
-        let (mut found, from) = (Self::default(), from.canonicalize()?);
+        let mut found = Self::default();
+        let from = from.canonicalize()?;
         for name in outward_links(copy)? {
             let stored = Some(folder_of(&from).join(&name))
                 .filter(|it| it.exists() && from.join(&name).is_symlink());
@@ -192,7 +193,8 @@ impl LinkedFiles {
             };
             self.entries.insert(name, entry);
             if self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
-                let (from, size) = (from.display(), BYTES_MAX >> 30);
+                let from = from.display();
+                let size = BYTES_MAX >> 30;
                 return Err(io::Error::other(format!(
                     "{from} links to more than {ENTRIES_MAX} files or {size} GiB"
                 )));
@@ -281,7 +283,9 @@ impl LinkedFiles {
                         name.parent().filter(|it| it.ends_with("bin")).and_then(Path::parent);
                     let is_venv =
                         |it: &&Path| self.entries.contains_key(&it.join(files::VENV_MARKER));
-                    if let Some(venv) = above.filter(is_venv).filter(|_| *bytes < 1 << 20) {
+                    if let Some(venv) = above.filter(is_venv)
+                        && *bytes < 1 << 20
+                    {
                         repoint_script(&to, venv)?;
                     }
                 }
@@ -326,7 +330,8 @@ fn repoint_script(path: &Path, venv: &Path) -> io::Result<()> {
 pub(crate) fn relink(files: &Path) -> io::Result<()> {
     let Ok(folder) = folder_of(files).canonicalize() else { return Ok(()) };
     for name in outward_links(files)? {
-        let (link, target) = (files.join(&name), folder.join(&name));
+        let link = files.join(&name);
+        let target = folder.join(&name);
         if target.exists() && link.read_link()? != target {
             replace_link(files, &name, &target)?;
         }

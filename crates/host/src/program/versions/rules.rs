@@ -206,7 +206,8 @@ fn vary<T: Clone + Eq>(
     known: &[Preamble],
     key: fn(&mut Preamble) -> &mut T,
 ) -> Vec<Preamble> {
-    let (mut values, mut varied) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut varied = Vec::new();
     for value in known.iter().map(|rules| key(&mut rules.clone()).clone()) {
         if !values.contains(&value) {
             for mut rules in all.iter().cloned() {

@@ -38,7 +38,9 @@ fn acceptance(operator: u8, scope: Scope) -> Request {
 }
 
 fn scope(entry: u64, through: u64, parts: &str, later: &[&str]) -> Scope {
-    let (entry, through, parts) = (Index(entry), Index(through), parts.parse().unwrap());
+    let entry = Index(entry);
+    let through = Index(through);
+    let parts = parts.parse().unwrap();
     let methods = later.iter().map(|method| (*method).to_owned()).collect();
     Scope { entry, parts, through, methods, path: "/".to_owned() }
 }
@@ -87,7 +89,8 @@ async fn counter_with_clock() -> FakeInstance {
 
 #[tokio::test]
 async fn an_instance_that_was_not_ready_serves_only_after_a_later_replay_matches() {
-    let (resets, count) = (AtomicU32::new(0), AtomicU32::new(0));
+    let resets = AtomicU32::new(0);
+    let count = AtomicU32::new(0);
     let reset_at = Mutex::new(Instant::now());
     let fake = FakeInstance::start(move |request, _| {
         if request.starts_with("POST /reset ") {

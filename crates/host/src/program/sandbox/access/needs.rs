@@ -108,7 +108,8 @@ impl NeededPaths {
             search.scan_program_files();
         }
         search.add_from_ancestors(&resolve(&sandbox.home));
-        let (mut seen, mut read) = (BTreeSet::new(), BTreeSet::new());
+        let mut seen = BTreeSet::new();
+        let mut read = BTreeSet::new();
         while seen.len() + read.len() < PATHS_MAX {
             if let Some(script) = search.scripts.pop() {
                 if read.insert(resolve(&script)) {
@@ -131,8 +132,10 @@ impl PathSearch {
     fn scan_command_line(&mut self, line: &str) {
         self.pending.extend(paths_in(line));
         for word in words(line).filter(|word| !word.starts_with(['/', '-'])) {
-            let commands = self.commands.iter().map(|folder| folder.join(word));
-            self.pending.extend(commands.filter(|_| !word.contains('/')).find(|it| it.is_file()));
+            let mut commands = self.commands.iter().map(|folder| folder.join(word));
+            if !word.contains('/') {
+                self.pending.extend(commands.find(|path| path.is_file()));
+            }
             let own = self.files.as_ref().map(|files| files.join(word)).filter(|it| it.is_file());
             self.scripts.extend(own);
         }
@@ -140,7 +143,8 @@ impl PathSearch {
 
     /// Queues the paths that the copy of the program's files links to.
     fn scan_program_files(&mut self) {
-        let (mut folders, mut remaining) = (Vec::from_iter(self.files.clone()), PATHS_MAX);
+        let mut folders = Vec::from_iter(self.files.clone());
+        let mut remaining = PATHS_MAX;
         while let Some(folder) = folders.pop() {
             for path in entries(&folder).take(remaining) {
                 remaining = remaining.saturating_sub(1);
@@ -163,7 +167,8 @@ impl PathSearch {
     }
 
     fn visit(&mut self, path: &Path) {
-        let (Ok(resolved), Ok(metadata)) = (path.canonicalize(), path.metadata()) else { return };
+        let Ok(resolved) = path.canonicalize() else { return };
+        let Ok(metadata) = path.metadata() else { return };
         if ["/dev", "/proc", "/sys"].iter().any(|kernel| resolved.starts_with(kernel))
             && !resolved.starts_with("/dev/shm")
             || self.is_too_broad(&resolved)

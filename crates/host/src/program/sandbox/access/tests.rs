@@ -193,7 +193,8 @@ fn a_path_is_found_in_any_command_line_around_it() {
 #[test]
 fn a_strangers_command_line_and_links_open_nothing() {
     let mut home = Home::new();
-    let (named, tool) = (["notes/a", "linked/b"], "tools/bin/node");
+    let named = ["notes/a", "linked/b"];
+    let tool = "tools/bin/node";
     named.iter().chain([&tool]).for_each(|name| home.write(name, ""));
     home.link("files/b", "../linked/b");
     home.check("cat ~/notes/a", "~/tools/bin", &named, &[]);

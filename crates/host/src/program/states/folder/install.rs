@@ -191,15 +191,16 @@ impl FolderIndex {
         home: &Path,
         time: Option<SystemTime>,
     ) -> io::Result<()> {
-        let (times, shipped) =
-            (fs::read(kept.join(TIMES_FILE))?, list(new_files, ROOTS[0], edition)?);
+        let times = fs::read(kept.join(TIMES_FILE))?;
+        let shipped = list(new_files, ROOTS[0], edition)?;
         if times.len() != self.entries.len() * FileTime::BYTES {
             return Err(io::Error::other("the times of the kept files do not match their index"));
         }
         // The index decides which of these belong to the state, by the rules of its writer.
         let listed = list_roots(kept, Preamble::NEWEST.edition)?;
         let sparse = listed.values().map(|(_, file)| hole_bytes(file)).fold(0, u64::saturating_add);
-        let (holes, spare) = (Holes::decide(edition, sparse, home), Spare::of(home)?);
+        let holes = Holes::decide(edition, sparse, home);
+        let spare = Spare::of(home)?;
         let mut installation =
             Installation { home, edition, holes, spare, created: BTreeMap::new() };
         let mut sources = Sources {

@@ -50,10 +50,10 @@ impl Spare {
     ) -> io::Result<()> {
         let holes = holes.for_file(original);
         let found = if original.is_file() { self.entries.get(name) } else { None };
-        let (Some((path, metadata)), Some(ids)) = (found, &self.ids) else {
-            return copy_entry_with(from, to, holes);
-        };
-        let (path, to) = (&short(path)?, &short(to)?);
+        let Some((path, metadata)) = found else { return copy_entry_with(from, to, holes) };
+        let Some(ids) = &self.ids else { return copy_entry_with(from, to, holes) };
+        let path = &short(path)?;
+        let to = &short(to)?;
         if id.is_none() || ids.id_of_copy(metadata) != id || metadata.nlink() != 1 {
             let Some(file) = self.open_if_plain(path, metadata, holes) else {
                 return copy_entry_with(from, to, holes);
@@ -80,8 +80,8 @@ impl Spare {
             return None;
         }
         files::restore_permissions(path, 0o600);
-        let (file, mut names) =
-            (File::options().read(true).write(true).open(path).ok()?, [0_u8; 32]);
+        let file = File::options().read(true).write(true).open(path).ok()?;
+        let mut names = [0_u8; 32];
         let length = flistxattr(&file, &mut names[..]).ok()?;
         let has_attributes = !matches!(&names[..length], b"" | b"security.selinux\0");
         let has_holes =

@@ -56,8 +56,8 @@ impl Instance {
 
     fn switch(self, next: u64, version: Option<Digest>) -> Self {
         let Self { fixture, start, .. } = self;
-        let (version, layer) =
-            (version.unwrap_or(start.version), Some(KeptLayer::at(Position(next))));
+        let version = version.unwrap_or(start.version);
+        let layer = Some(KeptLayer::at(Position(next)));
         let state = NextState {
             next: Index(next),
             time: UnixMillis(next),
@@ -76,7 +76,8 @@ impl Instance {
 
     /// Returns a replica or a sequencer that has fetched the newest state.
     fn fetched(&self, is_sequencer: bool) -> Self {
-        let (state, other) = (self.packed(), fixture(self.fixture.plan.rules()));
+        let state = self.packed();
+        let other = fixture(self.fixture.plan.rules());
         let bytes = self.fixture.states.read_part(&state, 0, state.bytes).unwrap();
         other.states.write_fetched_part(0, &bytes).unwrap();
         match is_sequencer {
@@ -125,7 +126,8 @@ fn first_difference(rules: Preamble, seed: u64) -> Option<[Vec<String>; 2]> {
         [(); 3].map(|()| Instance::start(fixture(rules.clone()), 1));
     for now_s in 2..50 {
         if now_s % 13 == 0 {
-            (kept, fetched) = (kept.switch(now_s, None), fetched.switch(now_s, None));
+            kept = kept.switch(now_s, None);
+            fetched = fetched.switch(now_s, None);
             assert_eq!(kept.packed(), fetched.packed(), "seed {seed}");
             fetched = fetched.fetched(now_s % 2 == 0);
         }
@@ -183,11 +185,13 @@ fn a_deployment_keeps_deletions_and_dates_only_what_it_changes() {
 #[test]
 fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     let instance = Instance::start(fixture(Preamble::default()), 1);
-    let (states, files) = (instance.fixture.states.clone(), instance.fixture.plan.files.clone());
+    let states = instance.fixture.states.clone();
+    let files = instance.fixture.plan.files.clone();
     let deploy = |line: &str, decided: &[Digest]| {
         states.versions().add_deployed(line, files.as_deref(), decided).unwrap().0
     };
-    let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
+    let old = deploy("old", &[]);
+    let opted = deploy(&Preamble::NEWEST.join("run"), &[]);
     assert_eq!(
         status(states.versions(), Some(old), Audience::Public).warnings[0].code,
         "program-old-folder-rules"
@@ -218,11 +222,13 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
 #[test]
 fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
     let instance = Instance::start(fixture(Preamble { edition: 0, ..Preamble::NEWEST }), 1);
-    let (states, files) = (&instance.fixture.states, instance.fixture.plan.files.as_deref());
+    let states = &instance.fixture.states;
+    let files = instance.fixture.plan.files.as_deref();
     let deploy = |line: &str, decided: &[Digest]| {
         states.versions().add_deployed(line, files, decided).unwrap().0
     };
-    let (old, raised) = (deploy("next", &[]), deploy(&Preamble::NEWEST.join("next"), &[]));
+    let old = deploy("next", &[]);
+    let raised = deploy(&Preamble::NEWEST.join("next"), &[]);
     assert_eq!(
         status(states.versions(), Some(old), Audience::Public).agree,
         ["folder", "contained"]
@@ -242,7 +248,8 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
 #[test]
 fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
     let instance = Instance::start(fixture(Preamble::default()), 1);
-    let (states, files) = (&instance.fixture.states, instance.fixture.plan.files.as_deref());
+    let states = &instance.fixture.states;
+    let files = instance.fixture.plan.files.as_deref();
     let deploy = |names: &[&str], decided: &[Digest]| {
         let names: Vec<_> = ["folder"].iter().chain(names).map(|it| it.to_string()).collect();
         let line = Preamble::of_names(&names).unwrap().join("next");

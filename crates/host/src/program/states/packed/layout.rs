@@ -41,7 +41,9 @@ struct Head {
 
 /// Returns the contents of a layout's file.
 pub(super) fn encode(folder: &Path, pieces: &[Piece]) -> io::Result<Vec<u8>> {
-    let (mut rows, mut encoded, mut bytes) = (Vec::new(), Vec::new(), 0_u64);
+    let mut rows = Vec::new();
+    let mut encoded = Vec::new();
+    let mut bytes = 0_u64;
     for piece in pieces {
         (bytes, encoded.len() as u64).serialize(&mut rows)?;
         piece.serialize(&mut encoded)?;
@@ -71,7 +73,8 @@ pub(crate) struct Layout {
 impl Layout {
     /// Opens the layout of a folder in this store.
     pub(crate) fn open(path: &Path, store: &Path) -> io::Result<Self> {
-        let (file, mut start) = (File::open(path)?, Vec::new());
+        let file = File::open(path)?;
+        let mut start = Vec::new();
         (&file).take(256).read_to_end(&mut start)?;
         let rows_max = file.metadata()?.len() / ROW_BYTES;
         match Head::deserialize(&mut &start[..]) {
@@ -90,13 +93,17 @@ impl Layout {
     /// Returns the offset and the position in the file of the piece that holds the byte `from`.
     fn find(&self, from: u64) -> io::Result<(u64, u64)> {
         let rows = borsh::object_length(&self.head)? as u64;
-        let (mut low, mut high, mut found) = (0, self.head.pieces, (0, 0));
+        let mut low = 0;
+        let mut high = self.head.pieces;
+        let mut found = (0, 0);
         while low < high {
-            let (middle, mut bytes) = (low.midpoint(high), [0; ROW_BYTES as usize]);
+            let middle = low.midpoint(high);
+            let mut bytes = [0; ROW_BYTES as usize];
             self.file.read_exact_at(&mut bytes, rows + middle * ROW_BYTES)?;
             let row: (u64, u64) = borsh::from_slice(&bytes)?;
             if row.0 <= from {
-                (low, found) = (middle + 1, row);
+                low = middle + 1;
+                found = row;
             } else {
                 high = middle;
             }
@@ -105,7 +112,8 @@ impl Layout {
     }
 
     fn copy(&self, mut from: u64, end: u64, out: &mut impl Write) -> io::Result<()> {
-        let ((mut offset, position), mut pieces) = (self.find(from)?, BufReader::new(&self.file));
+        let (mut offset, position) = self.find(from)?;
+        let mut pieces = BufReader::new(&self.file);
         pieces.seek(SeekFrom::Start(position))?;
         while from < end {
             let Piece { bytes, file, length } = Piece::deserialize_reader(&mut pieces)?;

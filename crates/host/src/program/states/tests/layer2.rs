@@ -66,7 +66,9 @@ fn the_manifest_commits_the_layer_also_in_a_reused_folder() {
 
 #[test]
 fn replicas_pack_equal_bytes_whether_they_executed_or_fetched_the_previous_state() {
-    let (one, other, fetcher) = (program(), program(), program());
+    let one = program();
+    let other = program();
+    let fetcher = program();
     for replica in [&one, &other] {
         replica.keep(5, layer(10), Some("tea"));
     }
@@ -85,7 +87,8 @@ fn replicas_pack_equal_bytes_whether_they_executed_or_fetched_the_previous_state
 
 #[test]
 fn a_sequencer_keeps_a_fetched_state_under_its_position_unless_it_has_a_newer_one() {
-    let (replica, sequencer) = (program(), program());
+    let replica = program();
+    let sequencer = program();
     replica.keep(5, layer(20), Some("tea"));
     let fetched = replica.packed();
     sequencer.keep(10, KeptLayer::at(Position(10)), Some("water"));
@@ -121,7 +124,8 @@ fn a_fetched_state_replaces_a_sequencers_own_at_the_same_position() {
 
 #[test]
 fn a_sequencer_refuses_the_state_of_a_chain_without_a_layer_2() {
-    let (folder, sequencer) = (tempfile::tempdir().unwrap(), program());
+    let folder = tempfile::tempdir().unwrap();
+    let sequencer = program();
     let base = KeptStates::kept_for_test(&folder.path().join("program"), 9, "tea");
     let state = base.offered()[0];
     let bytes = base.read_part(&state, 0, state.bytes).unwrap();

@@ -127,7 +127,9 @@ impl Model {
     /// Lets a backup begin to read the oldest state, and ends the one before the last.
     fn begin_backup(&mut self) {
         let states = &self.store.states;
-        if let Some(state) = states.offered().first().filter(|_| !self.expected.is_rotten) {
+        if let Some(state) = states.offered().first()
+            && !self.expected.is_rotten
+        {
             self.read.insert(0, (*state, states.open_bytes(state).unwrap()));
         }
         self.read.truncate(2);

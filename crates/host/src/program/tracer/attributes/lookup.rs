@@ -41,13 +41,10 @@ pub(in crate::program::tracer) fn resolve(
             target => {
                 *links += 1;
                 at.pop();
-                at = resolve(
-                    thread,
-                    at,
-                    &target.ok().filter(|_| *links <= LINKS_MAX)?,
-                    true,
-                    links,
-                )?;
+                if *links > LINKS_MAX {
+                    return None;
+                }
+                at = resolve(thread, at, &target.ok()?, true, links)?;
             }
         }
     }
@@ -59,9 +56,12 @@ pub(in crate::program::tracer) fn resolve(
 /// tracer may have more rights than the thread.
 pub(super) fn plain_metadata(thread: Thread, start: &Path, path: &Path) -> Option<Metadata> {
     let text = path.as_os_str().as_encoded_bytes();
-    let (mut at, mut user) = (outside(thread, start).join(""), None);
-    let mut found =
-        at.metadata().ok().filter(|_| !text.ends_with(b"/") && !text.ends_with(b"."))?;
+    let mut at = outside(thread, start).join("");
+    let mut user = None;
+    if text.ends_with(b"/") || text.ends_with(b".") {
+        return None;
+    }
+    let mut found = at.metadata().ok()?;
     for component in path.components() {
         match component {
             Component::Normal(name) => at.push(name),

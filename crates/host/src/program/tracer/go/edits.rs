@@ -55,9 +55,11 @@ impl Edits {
     /// Finds the edits in the section `.text`, which begins `distance` after the entry point.
     pub(super) fn find(table: &FunctionTable<'_>, text: &[u8], distance: u64) -> Option<Self> {
         let start = first_function(table, text)?;
-        let (code, random) = (&text[start..], code_of(table, "runtime.rand")?);
+        let code = &text[start..];
+        let random = code_of(table, "runtime.rand")?;
         let parts = [CONSTANT.concat(), draw(FRESH_SIZE), draw(THREAD_SEED_SIZE)];
-        let (fresh_at, replaced) = (random.start + parts[0].len(), parts.concat());
+        let fresh_at = random.start + parts[0].len();
+        let replaced = parts.concat();
         code.get(random.clone()).filter(|it| it.len() >= replaced.len())?;
         let mut changes = vec![(random.start, replaced)];
         // A program that never reads the clock lacks this function.
@@ -120,7 +122,8 @@ fn monotonic_shift(now: &[u8]) -> Option<usize> {
         .windows(4)
         .enumerate()
         .filter(|it| matches!(it.1, [0x48 | 0x49, 0xc1, 0xe8..=0xef, 33]));
-    shifts.next().filter(|_| shifts.next().is_none()).map(|it| it.0 + 3)
+    let (position, _bytes) = shifts.next()?;
+    if shifts.next().is_some() { None } else { Some(position + 3) }
 }
 
 /// Judges a call of `runtime.rand` by its function, its source file and the code after it.

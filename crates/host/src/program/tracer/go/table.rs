@@ -41,7 +41,8 @@ impl<'a> FunctionTable<'a> {
     fn parse(table: &'a [u8]) -> Option<Self> {
         let [names, units, files, runs, index] =
             [32, 40, 48, 56, 64].map(|at| table.get(number(table, at)?..));
-        let (names, index) = (names?, index?);
+        let names = names?;
+        let index = index?;
         // The index has the offsets of each function's code and record, and then the code's end.
         let function = |position: usize| {
             let [start, record, end] = [0, 4, 8].map(|at| number(index, 8 * position + at));
@@ -65,7 +66,8 @@ impl<'a> FunctionTable<'a> {
     pub(super) fn file_at(&self, offset: usize) -> Option<&'a [u8]> {
         let function = self.function_at(offset)?;
         let mut runs = self.runs.get(number(function.record, FILE_RUNS_AT)?..)?;
-        let (mut file, mut end) = (-1_i32, function.code.start);
+        let mut file = -1_i32;
+        let mut end = function.code.start;
         while end <= offset {
             // The lowest bit is the sign, and zero ends the list.
             let change = varint(&mut runs).filter(|it| *it != 0)?;
@@ -106,7 +108,8 @@ mod tests {
     fn example() -> Vec<u8> {
         let header = [1_u64, 2, 0, 72, 74, 82, 86, 91].map(u64::to_le_bytes);
         let index = [0_u32, 12, 16].map(u32::to_le_bytes);
-        let (units, runs) = ([0, 0, 0, 0, 2, 0, 0, 0], [4, 6, 1, 10, 0]);
+        let units = [0, 0, 0, 0, 2, 0, 0, 0];
+        let runs = [4, 6, 1, 10, 0];
         [
             MAGIC,
             header.as_flattened(),

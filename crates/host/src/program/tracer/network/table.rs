@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn chosen_ports_leave_spares_for_fixed_ones() {
-        let (spare_ports, own_ports) = (vec![5, 4, 3, 2, 1], [AGREED_PORT + 1].into());
+        let spare_ports = vec![5, 4, 3, 2, 1];
+        let own_ports = [AGREED_PORT + 1].into();
         let mut table =
             PortTable::new(&TracedProgram { spare_ports, own_ports, ..TracedProgram::default() });
         let bound = [0, 0, 0, 80, 81, 82, 80].map(|it| table.bind(it, |_| false));

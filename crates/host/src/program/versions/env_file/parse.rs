@@ -132,7 +132,8 @@ fn unquoted(text: &str) -> Parsed<'_> {
 
 /// Returns the value, and the text after its closing quote.
 fn double_quoted(text: &str) -> Parsed<'_> {
-    let (mut value, mut rest) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut rest = text.chars();
     while let Some(next) = rest.next() {
         let escape = ESCAPES.iter().find(|(letter, _)| rest.as_str().starts_with(*letter));
         match (next, escape) {

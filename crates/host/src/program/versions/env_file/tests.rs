@@ -90,8 +90,10 @@ proptest! {
 
 #[test]
 fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
-    let ([own, backup], file) = ([(); 2].map(|()| Fixture::new(&[])), parse("A=1").unwrap());
-    let (store, hash) = (own.states.versions(), file.hash());
+    let [own, backup] = [(); 2].map(|()| Fixture::new(&[]));
+    let file = parse("A=1").unwrap();
+    let store = own.states.versions();
+    let hash = file.hash();
     let deploy = |env_file: Option<String>, decided: &[Digest]| {
         let asked = Preamble { env_file, ..Preamble::NEWEST };
         store.add_deployed(&asked.join("run"), None, decided).map(|(version, _)| version)

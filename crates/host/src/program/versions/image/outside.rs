@@ -71,7 +71,8 @@ impl OutsideWrites {
             self.search.since = Some(changed_at(&mark.metadata()?));
         }
         if self.thread.is_none() {
-            let (search, (sender, dropped)) = (self.search.clone(), channel());
+            let search = self.search.clone();
+            let (sender, dropped) = channel();
             thread::Builder::new().name("outside-writes".to_owned()).spawn(move || {
                 while dropped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
                     search.report();
@@ -102,14 +103,17 @@ impl Search {
 
     /// Returns the folders that would keep the changed files if they were volumes.
     fn changed_folders(&self) -> BTreeSet<PathBuf> {
-        let (mut found, mut entries_left) = (BTreeSet::new(), ENTRIES_MAX);
+        let mut found = BTreeSet::new();
+        let mut entries_left = ENTRIES_MAX;
         let Some(since) = self.since else { return found };
-        let (changes, mut pending) = (files::changes(&self.home), vec![PathBuf::new()]);
+        let changes = files::changes(&self.home);
+        let mut pending = vec![PathBuf::new()];
         while let Some(folder) = pending.pop() {
             let entries = fs::read_dir(changes.join(&folder)).into_iter().flatten().flatten();
             for entry in entries.take(entries_left) {
                 entries_left -= 1;
-                let (path, Ok(file)) = (folder.join(entry.file_name()), entry.metadata()) else {
+                let path = folder.join(entry.file_name());
+                let Ok(file) = entry.metadata() else {
                     continue;
                 };
                 if is_ignored(&path) || file.file_type().is_socket() || file.file_type().is_fifo() {
@@ -158,7 +162,8 @@ mod tests {
 
     #[test]
     fn only_the_folders_of_lasting_files_that_requests_change_are_named() {
-        let (home, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let home = tempfile::tempdir().unwrap();
+        let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("srv/shop")).unwrap();
         let write = |name: &str| {
             let path = files::changes(home.path()).join(name);

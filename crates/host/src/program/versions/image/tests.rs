@@ -77,7 +77,8 @@ fn what_docker_runs_is_accepted() {
 #[test]
 fn the_user_option_is_inherited_and_1000_keeps_the_user_of_edition_3() {
     let built = built(json!({ "Cmd": ["serve"], "User": "app" }));
-    let (image, store) = (built.image(), built.store());
+    let image = built.image();
+    let store = built.store();
     built.unpack(&image);
     let deploy = |user: Option<&str>, edition, decided: &[Digest]| {
         let asked = asked(&image, Some(80), &["none"]).unwrap();
@@ -146,8 +147,10 @@ fn options_that_do_not_fit_are_refused_with_the_remedy() {
 
 #[test]
 fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
-    let (built, late) = (built(json!({ "Cmd": ["serve"] })), built(json!({ "Cmd": ["serve"] })));
-    let (image, store) = (built.image(), built.store());
+    let late = built(json!({ "Cmd": ["serve"] }));
+    let built = built(json!({ "Cmd": ["serve"] }));
+    let image = built.image();
+    let store = built.store();
     built.unpack_as(&image, Layout::Container);
     late.unpack(&image);
     let deploy = |store: &ProgramVersions, port, volumes: &[&str], decided: &[Digest]| {
@@ -181,8 +184,10 @@ fn a_volume_is_filled_once_and_never_through_a_link() {
 }
 
 fn check_filling(edition: u8) {
-    let (built, home) = (built(Value::Null), tempfile::tempdir().unwrap());
-    let (image, home) = (built.image(), home.path());
+    let built = built(Value::Null);
+    let home = tempfile::tempdir().unwrap();
+    let image = built.image();
+    let home = home.path();
     built.unpack_as(&image, Layout::Container);
     built.unpack(&image);
     let fill = |volumes: &[&str], is_deployed| {

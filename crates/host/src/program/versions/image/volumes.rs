@@ -142,7 +142,8 @@ impl Volume {
     fn copy_missing(&self, from: &Path, work: &Path, name: &Path) -> io::Result<()> {
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            let (name, original) = (name.join(entry.file_name()), entry.metadata()?);
+            let name = name.join(entry.file_name());
+            let original = entry.metadata()?;
             let copy = work.join(&name);
             let exists = copy.symlink_metadata().is_ok();
             if original.is_dir() && !(exists && self.inner.contains(&name)) {
@@ -158,7 +159,8 @@ impl Volume {
                 files::set_exact_time(&copy, (original.mtime(), 0))?;
             }
         }
-        let (original, copy) = (from.metadata()?, work.join(name));
+        let original = from.metadata()?;
+        let copy = work.join(name);
         fs::set_permissions(&copy, original.permissions())?;
         files::set_exact_time(&copy, (original.mtime(), 0))
     }
@@ -171,7 +173,8 @@ pub(super) fn create_folder(
     path: &Path,
     time: Option<SystemTime>,
 ) -> io::Result<Option<bool>> {
-    let (mut folder, mut is_new) = (work.to_owned(), false);
+    let mut folder = work.to_owned();
+    let mut is_new = false;
     for name in path {
         let parent = folder.clone();
         folder.push(name);

@@ -3,7 +3,9 @@
 const OPERATORS: &str = "|&;<>$`";
 
 pub(super) fn split(text: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut rest = text.chars().peekable();
     while let Some(next) = rest.next() {
         match (quote, next) {

@@ -34,8 +34,10 @@ fn store(top: &Path, name: &str) -> ProgramVersions {
 
 #[test]
 fn a_version_outlives_its_release_folder_and_the_store_that_it_was_copied_from() {
-    let (top, source) = (tempfile::tempdir().unwrap(), release("one", "a"));
-    let (line, portable) = (Preamble::NEWEST.join("run"), top.path().join("portable"));
+    let top = tempfile::tempdir().unwrap();
+    let source = release("one", "a");
+    let line = Preamble::NEWEST.join("run");
+    let portable = top.path().join("portable");
     let [first, second] = ["first", "second"].map(|it| store(top.path(), it));
     let (version, _) = first.add(&line, Some(&source.path().join("app"))).unwrap();
     fs::create_dir(&portable).unwrap();

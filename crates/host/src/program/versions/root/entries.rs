@@ -110,7 +110,8 @@ pub(super) fn relative(path: &Path) -> io::Result<PathBuf> {
 impl Entries {
     /// Skips the files' bytes, and checks each size before that. So a refusal is quick.
     pub(super) fn read(archive: impl Read + Seek, bytes_max: u64) -> io::Result<Self> {
-        let (mut entries, bytes_left) = (Self::default(), Cell::new(HEADER_BYTES_MAX));
+        let mut entries = Self::default();
+        let bytes_left = Cell::new(HEADER_BYTES_MAX);
         let mut parser = tar::Archive::new(Headers { archive, bytes_left: &bytes_left });
         for entry in parser.entries_with_seek().map_err(unquoted)? {
             let entry = entry.map_err(unquoted)?;
@@ -134,7 +135,8 @@ impl Entries {
 }
 
 fn describe(entry: &tar::Entry<'_, impl Read>) -> io::Result<Entry> {
-    let (path, header) = (relative(&entry.path()?)?, entry.header());
+    let path = relative(&entry.path()?)?;
+    let header = entry.header();
     if header.entry_type().is_gnu_sparse() || path.to_string_lossy().contains("GNUSparseFile.") {
         return refuse("it has a sparse file; pack it without --sparse");
     }

@@ -101,7 +101,8 @@ impl ImageFile {
 
     /// Checks all layers. Returns their entries, without the place of any bytes.
     pub(super) fn check(&self) -> io::Result<Tree> {
-        let (mut tree, mut bytes_left) = (Tree::default(), BYTES_MAX);
+        let mut tree = Tree::default();
+        let mut bytes_left = BYTES_MAX;
         for number in 0..self.manifest.layers.len() {
             self.scan_layer(number, (&mut tree, &mut bytes_left), io::sink())?;
         }
@@ -111,9 +112,12 @@ impl ImageFile {
     /// Checks all layers, while it writes the stored form to a new file.
     pub(super) fn store(&self, to: &Path) -> io::Result<()> {
         let mut archive = tar::Builder::new(BufWriter::new(File::create_new(to)?));
-        let (mut tree, mut bytes_left, mut names) = (Tree::default(), BYTES_MAX, Vec::new());
+        let mut tree = Tree::default();
+        let mut bytes_left = BYTES_MAX;
+        let mut names = Vec::new();
         for number in 0..self.manifest.layers.len() {
-            let (name, mut header) = (format!("layer-{number}.tar"), header(0));
+            let name = format!("layer-{number}.tar");
+            let mut header = header(0);
             let mut copy = archive.append_writer(&mut header, &name)?;
             self.scan_layer(number, (&mut tree, &mut bytes_left), &mut copy)?;
             copy.finish()?;
@@ -121,7 +125,8 @@ impl ImageFile {
         }
         let config_name = format!("{}.json", self.id());
         let listing = serde_json::json!([{ "Config": config_name, "Layers": names }]).to_string();
-        let (config, listing) = (self.manifest.config_bytes.as_slice(), listing.as_bytes());
+        let config = self.manifest.config_bytes.as_slice();
+        let listing = listing.as_bytes();
         for (name, bytes) in [(config_name.as_str(), config), (manifest::LISTING, listing)] {
             archive.append_data(&mut header(bytes.len()), name, bytes)?;
         }
@@ -149,7 +154,8 @@ impl ImageFile {
         let mut tree = if layout == Layout::Old { Tree::default() } else { Tree::with_pipes() };
         for number in 0..self.manifest.layers.len() {
             let layer = self.layer(number)?;
-            let (start, length) = (layer.start, layer.length);
+            let start = layer.start;
+            let length = layer.length;
             layers::apply(&mut tree, Entries::read(layer, length)?.all, start)?;
         }
         layers::complete(&mut tree, file, layout)?;

@@ -23,7 +23,8 @@ pub(crate) trait Lookup {
 
     /// Returns a relative path without links. Its last components need not exist.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
-        let (mut resolved, mut pending) = (PathBuf::new(), path.to_owned());
+        let mut resolved = PathBuf::new();
+        let mut pending = path.to_owned();
         'links: for _ in 0..=LINKS_MAX {
             let mut rest = pending.components();
             while let Some(component) = rest.next() {

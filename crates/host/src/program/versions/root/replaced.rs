@@ -61,7 +61,8 @@ impl StoredRoots<'_> {
     }
 
     fn drop_files(&self, root: &Digest) -> io::Result<()> {
-        let (folder, unfinished) = (self.folder(root), self.store.unfinished_folder()?);
+        let folder = self.folder(root);
+        let unfinished = self.store.unfinished_folder()?;
         if folder.exists() {
             // Any folder with the root's name counts as complete.
             rename(&folder, &unfinished)?;

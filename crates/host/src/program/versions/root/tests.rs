@@ -57,7 +57,8 @@ fn a_root_keeps_times_and_links_but_no_devices_and_no_set_id_bits() {
 
 #[test]
 fn a_bad_archive_is_refused_with_its_cause_before_anything_is_written() {
-    let (folder, whole) = (tempfile::tempdir().unwrap(), pack(&[SHELL, (Regular, "a", "b")]));
+    let folder = tempfile::tempdir().unwrap();
+    let whole = pack(&[SHELL, (Regular, "a", "b")]);
     let named = |length| pack(&[(GNULongName, "", &"a".repeat(length)), SHELL]);
     let truncated = (0..5 * 512).step_by(64).map(|end| (whole[..end].to_vec(), "truncated"));
     for (bytes, cause) in truncated.chain([
@@ -132,11 +133,11 @@ proptest! {
 
 #[test]
 fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
-    let ([own, backup], file) =
-        ([(); 2].map(|()| Fixture::new(&[])), tempfile::NamedTempFile::new().unwrap());
+    let [own, backup] = [(); 2].map(|()| Fixture::new(&[]));
+    let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), pack(&[SHELL])).unwrap();
-    let (RootArchive { path, id }, store) =
-        (RootArchive::read(file.path()).unwrap(), own.states.versions());
+    let RootArchive { path, id } = RootArchive::read(file.path()).unwrap();
+    let store = own.states.versions();
     let hash = id.hash();
     let deploy = |root: Option<String>, mechanisms: &[Mechanism], decided: &[Digest]| {
         let asked = Preamble { root, ..Preamble::NEWEST }
@@ -178,8 +179,8 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
 
 #[test]
 fn a_root_for_another_processor_is_not_deployed_but_opens_once_it_is_decided() {
-    let ([own, late], file) =
-        ([(); 2].map(|()| Fixture::new(&[])), tempfile::NamedTempFile::new().unwrap());
+    let [own, late] = [(); 2].map(|()| Fixture::new(&[]));
+    let file = tempfile::NamedTempFile::new().unwrap();
     let for_s390 = format!("\x7fELF{}\x16\0", "\0".repeat(14));
     let entries = [(Regular, "usr/bin/dash", &*for_s390), (Symlink, "bin/sh", "/usr/bin/dash")];
     fs::write(file.path(), pack(&entries)).unwrap();
@@ -201,7 +202,8 @@ fn a_root_for_another_processor_is_not_deployed_but_opens_once_it_is_decided() {
 
 #[test]
 fn the_files_of_a_replaced_root_go_at_the_next_switch_unless_it_is_deployed_again() {
-    let (fixture, file) = (Fixture::new(&[]), tempfile::NamedTempFile::new().unwrap());
+    let fixture = Fixture::new(&[]);
+    let file = tempfile::NamedTempFile::new().unwrap();
     let store = fixture.states.versions();
     let deploy = |text| {
         fs::write(file.path(), pack(&[(Regular, "bin/sh", text)])).unwrap();

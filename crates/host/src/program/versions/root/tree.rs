@@ -233,7 +233,8 @@ impl Tree {
         }
         for (name, Node { kind, mode, time, .. }) in &self.nodes {
             // The owner must be able to read and to remove everything.
-            let (path, owner) = (to.join(name), if *kind == Kind::Folder { 0o700 } else { 0o400 });
+            let path = to.join(name);
+            let owner = if *kind == Kind::Folder { 0o700 } else { 0o400 };
             if !matches!(kind, Kind::Link(_)) {
                 fs::set_permissions(&path, Permissions::from_mode(mode & 0o755 | owner))?;
             }

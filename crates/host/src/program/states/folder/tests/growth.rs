@@ -33,7 +33,8 @@ fn started() -> Instance {
 #[test]
 fn a_folder_stays_while_its_state_is_announced_or_a_backup_reads_it() {
     let instance = started().keep(2);
-    let (state, store) = (instance.packed(), instance.fixture.states.clone());
+    let state = instance.packed();
+    let store = instance.fixture.states.clone();
     let instance = instance.keep(3).keep(4);
     assert_eq!(["kept-2", "kept-3"].map(|name| instance.stored(name).exists()), [true, false]);
     let other = fixture(Preamble::NEWEST);
@@ -55,7 +56,8 @@ fn a_folder_stays_while_its_state_is_announced_or_a_backup_reads_it() {
 #[test]
 fn a_restore_takes_the_spare_and_the_served_files_replace_it_only_after_a_match() {
     let instance = started().keep(2);
-    let (state, served) = (instance.packed(), ServedFiles::of(&instance.path("")));
+    let state = instance.packed();
+    let served = ServedFiles::of(&instance.path(""));
     let instance = instance.keep(3);
     instance.fixture.states.remove_state(&state).unwrap();
     let spare = fs::File::open(instance.stored("spare/work/c")).unwrap();
@@ -173,12 +175,14 @@ fn no_write_hides_behind_a_stamp() {
 fn silent_damage_is_found_and_its_state_is_discarded_if_a_vouched_one_exists() {
     for is_vouched in [true, false] {
         let instance = with_old_file();
-        let (good, store) = (instance.packed(), instance.fixture.states.clone());
+        let good = instance.packed();
+        let store = instance.fixture.states.clone();
         if is_vouched {
             store.note_vouched(&good).unwrap();
         }
         let instance = instance.keep(5);
-        let (kept, file) = (instance.stored("kept-5"), instance.stored("kept-5/work/e/old"));
+        let kept = instance.stored("kept-5");
+        let file = instance.stored("kept-5/work/e/old");
         let mut ids = ContentIds::of(&kept);
         let Some(id) = ids.id_of_copy(&file.metadata().unwrap()) else {
             assert_eq!(ids.id(&file.metadata().unwrap()), None);
@@ -204,7 +208,8 @@ fn the_hash_of_each_edition_covers_every_byte_before_the_times() {
         let instance = Instance::start(fixture(Preamble { edition, ..Preamble::NEWEST }), 1);
         symlink("c", instance.path("work/link")).unwrap();
         let instance = instance.keep(2);
-        let (state, store) = (instance.packed(), &instance.fixture.states);
+        let state = instance.packed();
+        let store = &instance.fixture.states;
         let bytes = store.read_part(&state, 0, u64::MAX).unwrap();
         let hashed = bytes.len() - fs::read(instance.stored("kept-2/times")).unwrap().len();
         assert!(bytes.starts_with(magic));

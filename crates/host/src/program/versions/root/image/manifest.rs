@@ -135,7 +135,8 @@ impl Descriptor {
 impl Manifest {
     /// Returns the one image for this machine, among those that have the digest `pin`.
     pub(super) fn choose(source: &Source, pin: Option<&Digest>) -> io::Result<Self> {
-        let (found, platforms) = Default::default();
+        let found = Default::default();
+        let platforms = Default::default();
         let mut search = Search {
             source,
             pin,
@@ -229,7 +230,8 @@ impl Search<'_> {
     }
 
     fn consider(&mut self, bytes: Vec<u8>, names: Vec<String>, origin: Origin) -> io::Result<()> {
-        let (id, config) = (sha256(&bytes), parse::<ImageConfig>(&bytes, "configuration")?);
+        let id = sha256(&bytes);
+        let config = parse::<ImageConfig>(&bytes, "configuration")?;
         // Any machine can copy a stored image.
         if self.pin != Some(&id) {
             if !config.platform().is_own() {

@@ -141,7 +141,8 @@ fn contents(root: &Path) -> BTreeMap<String, String> {
 fn every_form_of_an_image_has_one_id_and_one_stored_form() {
     let built = Built::new(Value::Null, &[&[(Regular, "a", "1")], &[], &[(Regular, "b", "2")]]);
     let id = sha256(built.config.to_string().as_bytes());
-    let (docker, (oci, [index, manifest])) = (archive(&built.docker()), built.oci(gzip));
+    let docker = archive(&built.docker());
+    let (oci, [index, manifest]) = built.oci(gzip);
     let mut stored = Vec::new();
     for (bytes, pin) in [
         (gzip(&docker), String::new()),
@@ -157,7 +158,8 @@ fn every_form_of_an_image_has_one_id_and_one_stored_form() {
         stored.push(fs::read(built.store().roots().archive(image.archive.id).path).unwrap());
         fs::remove_dir_all(built.store().path()).unwrap();
     }
-    let (layout, copy) = (built.folder.path().join("layout"), built.folder.path().join("copy"));
+    let layout = built.folder.path().join("layout");
+    let copy = built.folder.path().join("copy");
     tar::Archive::new(archive(&oci).as_slice()).unpack(&layout).unwrap();
     Image::read(&layout).unwrap().archive.copy_to(&copy).unwrap();
     assert!(stored.iter().all(|bytes| *bytes == fs::read(&copy).unwrap()));
@@ -167,7 +169,8 @@ fn every_form_of_an_image_has_one_id_and_one_stored_form() {
 #[test]
 fn a_bad_image_is_refused_with_its_cause() {
     let of = |layer: &[Entry]| Built::new(Value::Null, &[layer]);
-    let (built, mut foreign) = (of(&[(Regular, "a", "text")]), of(&[]));
+    let built = of(&[(Regular, "a", "text")]);
+    let mut foreign = of(&[]);
     foreign.config["architecture"] = "riscv64".into();
     let edited = |mut files: Files, name: &str, bytes: &[u8]| {
         files.insert(name.to_owned(), bytes.to_vec());
@@ -177,8 +180,10 @@ fn a_bad_image_is_refused_with_its_cause() {
     let mut huge = super::header(BYTES_MAX as usize);
     huge.set_path("huge").unwrap();
     huge.set_cksum();
-    let (docker, (oci, [_, manifest])) = (built.docker(), built.oci(gzip));
-    let (whole, manifest) = (archive(&docker), format!("blobs/{}", manifest.replace(':', "/")));
+    let docker = built.docker();
+    let (oci, [_, manifest]) = built.oci(gzip);
+    let whole = archive(&docker);
+    let manifest = format!("blobs/{}", manifest.replace(':', "/"));
     let listing = |layers: &str| format!(r#"[{{"Config": "c.json", "Layers": [{layers}]}}]"#);
     let truncated = (0..whole.len() - 512).step_by(256).map(|end| whole[..end].to_vec());
     for (bytes, cause) in truncated.map(|bytes| (bytes, "truncated")).chain([
@@ -227,7 +232,8 @@ fn several_images_are_named_and_a_digest_chooses_one() {
     };
     assert!(one.read(&layout(&manifests[..2]), "").is_ok(), "two tags of one image");
     assert!(one.read(&layout(&manifests), "").unwrap_err().contains("\"shop:2\" (sha256:"));
-    let (id, many) = (other.image().archive.id, vec![manifests[0].clone(); 64]);
+    let id = other.image().archive.id;
+    let many = vec![manifests[0].clone(); 64];
     let chosen = one.read(&layout(&manifests), &format!("@sha256:{}", id.hash()));
     assert_eq!(chosen.unwrap().archive.id, id);
     assert!(one.read(&layout(&many), "").unwrap_err().contains("more than 64"));
@@ -302,8 +308,10 @@ fn each_layout_has_its_own_users_and_only_the_old_one_lacks_pipes() {
 #[test]
 fn a_stored_image_that_has_changed_is_not_unpacked() {
     let built = Built::new(Value::Null, &[&[(Regular, "a", "price 100")]]);
-    let (image, store) = (built.image(), built.store());
-    let (root, id) = (built.unpack(&image), image.archive.id);
+    let image = built.image();
+    let store = built.store();
+    let root = built.unpack(&image);
+    let id = image.archive.id;
     let path = store.roots().archive(id).path;
     let mut bytes = fs::read(&path).unwrap();
     bytes[2 * 512] ^= 1;
