@@ -82,9 +82,13 @@ pub(crate) fn signers(policy: &Policy, checkpoint: &Checkpoint) -> Option<Vec<Re
         .signatures
         .iter()
         .filter(|it| it.name == NAME && it.id == certificate_id(policy));
-    let Some(line) = lines.next().filter(|_| has_keys(policy)) else { return Some(Vec::new()) };
+    if !has_keys(policy) {
+        return Some(Vec::new());
+    }
+    let Some(line) = lines.next() else { return Some(Vec::new()) };
     let (time, mut rest) = line.bytes.split_first_chunk::<8>()?;
-    let (time_s, signers) = (u64::from_be_bytes(*time), read_bitmap(&mut rest).ok()?);
+    let time_s = u64::from_be_bytes(*time);
+    let signers = read_bitmap(&mut rest).ok()?;
     let signature = Signature::uncompress(rest).ok()?;
     if lines.next().is_some() || time_s >= 1 << 63 || signature.validate(true).is_err() {
         return None;

@@ -107,7 +107,10 @@ impl Tolerance {
 
 fn matches_pattern(pattern: &str, name: &str) -> bool {
     let mut parts = pattern.split('*');
-    let (Some(first), Some(last)) = (parts.next(), parts.next_back()) else {
+    let Some(first) = parts.next() else {
+        return pattern == name;
+    };
+    let Some(last) = parts.next_back() else {
         return pattern == name;
     };
     let middle = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
@@ -229,7 +232,11 @@ mod tests {
         let fields = from_value(case["sent"].clone()).unwrap();
         let covered = from_value(case["covered"].clone()).unwrap_or_default();
         let coverage = &Coverage { request: covered, response: Vec::new() };
-        let (method, path, query, body, signature) = Default::default();
+        let method = Default::default();
+        let path = Default::default();
+        let query = Default::default();
+        let body = Default::default();
+        let signature = Default::default();
         let bound = from_value(case["bound"].clone()).unwrap();
         let request = Request { method, path, query, fields: bound, body, salt: SALT, signature };
         let mut response = Response::new(200);
@@ -248,7 +255,8 @@ mod tests {
     #[test]
     fn the_shared_vectors_of_headers_hold() {
         let key = |it| ed25519_dalek::SigningKey::from_bytes(&[it; 32]).verifying_key().to_bytes();
-        let (name, chain) = ("a.example".to_owned(), Chain::of(&Digest::ZERO));
+        let name = "a.example".to_owned();
+        let chain = Chain::of(&Digest::ZERO);
         let member = (name.clone(), PublicKey(key(1)), PublicKey(key(2)));
         let text = flat_policy(&Origin { name, chain, model: FaultModel::Bft }, &[member], 1);
         for case in vectors("cases") {

@@ -154,7 +154,7 @@ impl<'a> ReceivedCall<'a> {
         // A fetch has no tenant, so any group may have certified it.
         let part = policy.for_origin(&origin).ok_or(VerifyError::Origin)?;
         let verdict = verify_in_part(part, check, &fetch, &response)?;
-        let name = CallName::of_path(&fetch.path).filter(|_| fetch.method == "GET");
+        let name = if fetch.method == "GET" { CallName::of_path(&fetch.path) } else { None };
         let name = name.ok_or_else(|| differs("source than the outbox"))?;
         if fetch.query != to.fetch_query() {
             return Err(differs("destination"));

@@ -19,7 +19,9 @@ pub const NAME: &str = "quorate-certificate/1";
 #[must_use]
 pub fn with_certificate(policy: &Policy, proof: &str) -> Option<String> {
     let mut proof = TlogProof::parse(proof).ok()?;
-    let (mut lines, mut signatures, mut time) = (Vec::new(), Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut signatures = Vec::new();
+    let mut time = None;
     for line in std::mem::take(&mut proof.checkpoint.signatures) {
         let Some(index) = policy.witnesses().iter().position(|key| line.is_by(key)) else {
             lines.push(line);

@@ -231,7 +231,8 @@ pub(crate) fn signer_of(sent: &SentRequest) -> Option<PublicKey> {
 /// Splits a line of a dictionary (RFC 8941) at the commas outside quoted strings.
 #[must_use]
 pub fn split_members(line: &str) -> Vec<String> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_separator = |character: char| {
         match character {
             _ if is_escaped => is_escaped = false,
@@ -316,7 +317,10 @@ fn parse_components(list: &str) -> Result<Vec<&str>, ClientSignatureError> {
 /// `nonce` and `tag` are also allowed. The caller fills in the components.
 fn parse_parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureError> {
     let malformed = || ClientSignatureError::Parameters;
-    let (mut created_s, mut expires_s, mut key, mut algorithm) = (None, None, None, None);
+    let mut created_s = None;
+    let mut expires_s = None;
+    let mut key = None;
+    let mut algorithm = None;
     let mut is_complete = false;
     let mut seen: Vec<&str> = Vec::with_capacity(6);
     while !rest.is_empty() {

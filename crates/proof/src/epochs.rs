@@ -159,13 +159,15 @@ impl EpochProof {
     /// Whether the text proves this end head to be a prefix of a head that `policy` certifies.
     #[must_use]
     pub fn is_confirmed(&self, text: &str, policy: &Policy, check: &impl SignatureCheck) -> bool {
-        let (Ok(entry), Ok(proof)) =
-            (Entry::parse(&self.certificate.last_entry), TlogProof::parse(text))
-        else {
+        let Ok(entry) = Entry::parse(&self.certificate.last_entry) else {
+            return false;
+        };
+        let Ok(proof) = TlogProof::parse(text) else {
             return false;
         };
         // A prefix's last leaf has only left siblings, and they stay the same in a larger tree.
-        let (index, last) = (proof.index.0, proof.checkpoint.head.size - 1);
+        let index = proof.index.0;
+        let last = proof.checkpoint.head.size - 1;
         let levels = (0..u64::BITS).filter(|level| (index >> level) ^ 1 <= last >> level);
         let left = levels.zip(&proof.path).filter(|(level, _)| index >> level & 1 == 1);
         left.map(|it| it.1).eq(&self.certificate.path)

@@ -74,7 +74,9 @@ impl VerifierKey {
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let mut parts = text.splitn(3, '+');
         let mut part = || parts.next().ok_or(KeyError::Malformed);
-        let (name, id, material) = (part()?, part()?, part()?);
+        let name = part()?;
+        let id = part()?;
+        let material = part()?;
         if !is_key_name(name) {
             return Err(KeyError::Malformed);
         }

@@ -38,7 +38,10 @@ impl Origin {
     pub fn parse(text: &str) -> Result<Self, OriginError> {
         let mut parts = text.split('/');
         let mut part = || parts.next().ok_or(OriginError);
-        let (name, quorate, chain, model) = (part()?, part()?, part()?, part()?);
+        let name = part()?;
+        let quorate = part()?;
+        let chain = part()?;
+        let model = part()?;
         if part().is_ok() || quorate != "quorate" || !is_name(name) {
             return Err(OriginError);
         }
@@ -90,7 +93,8 @@ impl GroupOrigin {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (rest, group) = text.rsplit_once('/')?;
-        let ((start, model), group) = (rest.rsplit_once('/')?, GroupId::parse(group)?);
+        let (start, model) = rest.rsplit_once('/')?;
+        let group = GroupId::parse(group)?;
         let model = match Trust::from_name(model)? {
             Trust::Quorum => FaultModel::Bft,
             Trust::OrderingGroup if group != GroupId::ORDER => FaultModel::Hybrid,

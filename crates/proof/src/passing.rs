@@ -119,9 +119,9 @@ impl FieldRules<'_> {
         for (name, value) in given.into_iter().map(normalised) {
             if RESPONSE_FIELDS.contains(&name.as_str()) {
                 let first = standard.iter_mut().find(|(known, _)| *known == name);
-                match first.filter(|_| name == "cache-control") {
-                    Some((_, first)) => push_joined(first, &value),
-                    None => standard.push((name, value)),
+                match first {
+                    Some((_, first)) if name == "cache-control" => push_joined(first, &value),
+                    _ => standard.push((name, value)),
                 }
             } else if self.response_header_passes(&name, is_head) && is_covered_value(&value) {
                 push_joined(extra.entry(name).or_default(), &value);

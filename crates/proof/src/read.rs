@@ -154,8 +154,9 @@ impl ReadStatement {
     pub fn text(&self, origin: &str) -> String {
         let Self { replicas, facts: EntryFacts { index, epoch, time, state, .. }, reads, .. } =
             self;
-        let (kind, state, root) =
-            (kind_name(self.is_current), digest_value(state), digest_value(&self.root));
+        let kind = kind_name(self.is_current);
+        let state = digest_value(state);
+        let root = digest_value(&self.root);
         format!(
             "quorate-reads/1\n{origin}\nkind {kind}\nreplicas {replicas}\nindex {index}\n\
              epoch {epoch}\nstate {state}\ntime {time}\nreads {reads}\nroot {root}\n"
@@ -166,7 +167,8 @@ impl ReadStatement {
     #[must_use]
     pub fn proof(&self, position: usize, path: &[Digest], signatures: &str) -> String {
         let mut out = String::with_capacity(64 + 45 * path.len() + signatures.len());
-        let (kind, reads) = (kind_name(self.is_current), self.reads);
+        let kind = kind_name(self.is_current);
+        let reads = self.reads;
         let _ = writeln!(out, "{FIRST_LINE}kind {kind}\nposition {position}\nreads {reads}");
         for hash in path {
             push_base64(&mut out, &hash.0);
@@ -209,12 +211,16 @@ struct ReadProof {
 
 impl ReadProof {
     fn parse(text: &str, is_current: bool) -> Option<Self> {
-        let text = text.strip_prefix(FIRST_LINE).filter(|_| text.len() <= PROOF_BYTES_MOST)?;
+        if text.len() > PROOF_BYTES_MOST {
+            return None;
+        }
+        let text = text.strip_prefix(FIRST_LINE)?;
         let (front, signatures) = text.strip_suffix('\n')?.split_once("\n\n")?;
         let mut lines = front.split('\n');
         let mut value = |name: &str| lines.next()?.strip_prefix(name);
         value("kind ").filter(|it| *it == kind_name(is_current))?;
-        let (position, reads) = (number(value("position ")?)?, number(value("reads ")?)?);
+        let position = number(value("position ")?)?;
+        let reads = number(value("reads ")?)?;
         let path: Vec<_> = lines.map(|it| base64_array(it).map(Digest)).collect::<Option<_>>()?;
         let signatures: Vec<_> =
             signatures.split('\n').map(NoteSignature::read).collect::<Option<_>>()?;
@@ -259,12 +265,14 @@ pub fn verify_read(
 ) -> Result<ReadVerdict, VerifyError> {
     let policy = policy.for_request(request).ok_or(VerifyError::Origin)?;
     let kind = required_header(&request.fields, READ)?.parse::<ReadKind>().ok();
-    let kind = kind
-        .filter(|_| matches!(request.method.as_str(), "GET" | "HEAD"))
-        .ok_or(VerifyError::Malformed(READ))?;
-    let (covered, facts) =
-        (CoveredExchange::new(request, response)?, parse_facts(&response.fields)?);
-    let (text, is_current) = (required_header(&response.fields, READ_PROOF)?, kind.is_current());
+    if !matches!(request.method.as_str(), "GET" | "HEAD") {
+        return Err(VerifyError::Malformed(READ));
+    }
+    let kind = kind.ok_or(VerifyError::Malformed(READ))?;
+    let covered = CoveredExchange::new(request, response)?;
+    let facts = parse_facts(&response.fields)?;
+    let text = required_header(&response.fields, READ_PROOF)?;
+    let is_current = kind.is_current();
     let proof = byte_sequence_text(text).and_then(|it| ReadProof::parse(&it, is_current));
     let ReadProof { position, reads, path, signatures } =
         proof.ok_or(VerifyError::Malformed(READ_PROOF))?;
@@ -276,7 +284,8 @@ pub fn verify_read(
         root_from_path(&leaf, position, reads, &path).ok_or(VerifyError::Malformed(READ_PROOF))?;
     let no_quorum = VerifyError::Quorum { signers: 0, replicas: policy.witnesses().len() };
     let quorum = ReadQuorum::of(policy).ok_or(no_quorum)?;
-    let (replicas, mut signers) = (quorum.replicas(), BTreeMap::new());
+    let replicas = quorum.replicas();
+    let mut signers = BTreeMap::new();
     let text =
         ReadStatement { is_current, replicas, facts, reads, root }.text(policy.origin_text());
     for line in &signatures {
@@ -293,8 +302,9 @@ pub fn verify_read(
         return Err(VerifyError::Quorum { signers: signers.len(), replicas });
     }
     covered.check_bound_headers(policy, request, &facts.salt)?;
-    let site = quorum.proving_site(has_signed).filter(|_| !is_current);
-    let (fresh, development) = (covered.is_fresh(), policy.is_development());
+    let site = if is_current { None } else { quorum.proving_site(has_signed) };
+    let fresh = covered.is_fresh();
+    let development = policy.is_development();
     Ok(ReadVerdict {
         kind,
         names: signers.into_values().collect(),

@@ -61,7 +61,8 @@ impl RequestRules {
 
     /// Drops the headers that a request's signature forbids, and names its signer.
     pub fn complete(self, rules: FieldRules<'_>, request: &mut Request) {
-        let (Self::V1, Some(signature)) = (self, &request.signature) else { return };
+        let Self::V1 = self else { return };
+        let Some(signature) = &request.signature else { return };
         let fields = &mut request.fields;
         if let Some(signed) = complete_components(signature) {
             fields.retain(|(name, value)| is_allowed(rules, &signed, name, value));

@@ -61,7 +61,8 @@ fn decode(file: &[u8]) -> (Cow<'_, [u8]>, Option<Edit>) {
 
 /// Splits a message into its head's lines, without their line endings, and its body.
 fn split_head(bytes: &[u8]) -> Option<(Vec<&[u8]>, &[u8])> {
-    let (mut lines, mut rest) = (Vec::new(), bytes);
+    let mut lines = Vec::new();
+    let mut rest = bytes;
     loop {
         let end = rest.iter().position(|&byte| byte == b'\n')?;
         let (line, after) = rest.split_at_checked(end)?;

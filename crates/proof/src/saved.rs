@@ -70,7 +70,9 @@ pub fn parse_request(file: &[u8]) -> Result<SentRequest, SavedError> {
         return Err(SavedError::Host);
     }
     check_length(&fields, body)?;
-    let (method, path, query) = (method.to_owned(), path.to_owned(), query.to_owned());
+    let method = method.to_owned();
+    let path = path.to_owned();
+    let query = query.to_owned();
     Ok(SentRequest { method, path, query, fields, body: Bytes::copy_from_slice(body) })
 }
 
@@ -204,7 +206,8 @@ fn parse_header(line: &str) -> Result<(String, String), SavedError> {
 /// Checks the body's length against `Content-Length`. Without that header, the body must be empty.
 fn check_length(fields: &[(String, String)], body: &[u8]) -> Result<(), SavedError> {
     let mut values = header_values(fields, "content-length");
-    let (first, second) = (values.next(), values.next());
+    let first = values.next();
+    let second = values.next();
     let matches = match (first, second) {
         (None, _) => body.is_empty(),
         (Some(value), None) => crate::text::number(value) == u64::try_from(body.len()).ok(),

@@ -109,13 +109,17 @@ impl TenantRule {
 
     /// Reads the rule in a group's policy. The error is the number of an invalid line.
     pub(crate) fn of_policy(text: &str) -> Result<Option<Self>, usize> {
-        let (mut source, mut shared, mut shared_at) = (None, Vec::new(), None);
+        let mut source = None;
+        let mut shared = Vec::new();
+        let mut shared_at = None;
         for comment in Comment::all(text) {
             let number = comment.number;
             if comment.is(CommentKind::TENANT) {
                 let words = comment.value().and_then(|it| it.split_once(' '));
-                source =
-                    Some(words.and_then(Source::parse).filter(|_| source.is_none()).ok_or(number)?);
+                if source.is_some() {
+                    return Err(number);
+                }
+                source = Some(words.and_then(Source::parse).ok_or(number)?);
             } else if comment.is(CommentKind::SHARED) {
                 shared.push(comment.value().filter(|it| is_route(it)).ok_or(number)?.to_owned());
                 shared_at = Some(number);
@@ -201,7 +205,8 @@ impl TenantRule {
             self.check_is_clear(&request.path, tenant.as_deref().unwrap_or_default())
                 .map_err(|detail| Refusal::new(400, "tenant-ambiguous", detail))?;
         }
-        if let (Some(name), Some(signature)) = (self.header(), &request.signature)
+        if let Some(name) = self.header()
+            && let Some(signature) = &request.signature
             && request.field(name).is_some()
             && !signs_header(signature, name)
         {

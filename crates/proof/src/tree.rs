@@ -41,7 +41,8 @@ pub fn root_from_path(leaf: &Digest, index: u64, size: u64, path: &[Digest]) -> 
     if index >= size {
         return None;
     }
-    let (mut position, mut last) = (index, size - 1);
+    let mut position = index;
+    let mut last = size - 1;
     let mut root = *leaf;
     for sibling in path {
         if last == 0 {
@@ -159,7 +160,8 @@ impl Levels {
         let mut nodes = Vec::with_capacity(leaves.len() + 1);
         nodes.extend_from_slice(leaves);
         let mut edge = None;
-        let (mut old, mut new) = (frontier.size, size);
+        let mut old = frontier.size;
+        let mut new = size;
         while new > 0 {
             let mut first = old;
             if old & 1 == 1

@@ -255,7 +255,8 @@ pub(crate) fn verify_in_part(
     if let Ok(Some(kind)) = ReadKind::of_headers(&request.fields) {
         kind.check_floor(&request.method, response, index)?;
     }
-    let (fresh, development) = (covered.is_fresh(), policy.is_development());
+    let fresh = covered.is_fresh();
+    let development = policy.is_development();
     Ok(Verdict { signers, replicas, names, facts, head, fresh, development })
 }
 
@@ -450,10 +451,8 @@ pub fn verify_stable(
     let mut signed = vec![false; policy.witnesses().len()];
     for cosignature in cosignatures {
         let index = cosignature.replica.position();
-        let (Some(key), Some(signed)) = (policy.witnesses().get(index), signed.get_mut(index))
-        else {
-            return Err(VerifyError::Certificate("signer"));
-        };
+        let key = policy.witnesses().get(index).ok_or(VerifyError::Certificate("signer"))?;
+        let signed = signed.get_mut(index).ok_or(VerifyError::Certificate("signer"))?;
         if !check.check(&key.key, &message, &cosignature.signature) {
             return Err(VerifyError::Signature(key.name.clone()));
         }

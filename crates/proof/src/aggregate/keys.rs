@@ -121,7 +121,8 @@ impl CheckedKeys {
 }
 
 fn check_all(policy: &Policy) -> Option<Vec<Option<PublicKey>>> {
-    let (mut keys, mut seen) = (vec![None; policy.witnesses().len()], BTreeSet::new());
+    let mut keys = vec![None; policy.witnesses().len()];
+    let mut seen = BTreeSet::new();
     for line in CommentKind::AGGREGATE.values(policy.text()) {
         let (name, key) = line.trim_end().split_once(' ')?;
         let position = policy.witnesses().iter().position(|it| it.name == name)?;

@@ -30,7 +30,7 @@ impl MembershipLine {
     pub fn of(policy: &Policy) -> Result<Option<Self>, PolicyChainError> {
         let mut lines = CommentKind::MEMBERSHIP.own(policy.text());
         let Some(first) = lines.next() else { return Ok(None) };
-        let line = Self::read(first).filter(|_| lines.next().is_none());
+        let line = if lines.next().is_none() { Self::read(first) } else { None };
         line.map(Some).ok_or(PolicyChainError::Membership)
     }
 
@@ -45,7 +45,8 @@ impl MembershipLine {
     /// The line, with its newline.
     #[must_use]
     pub fn text(&self) -> String {
-        let (previous, config) = (base64(self.previous.0), base64(self.config.0));
+        let previous = base64(self.previous.0);
+        let config = base64(self.config.0);
         let exempt: Vec<_> = self.exempt.iter().map(|it| format!(" {it}")).collect();
         CommentKind::MEMBERSHIP.line(format_args!(
             "{} {} {previous} {config}{}",

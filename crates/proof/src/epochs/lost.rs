@@ -81,7 +81,8 @@ impl PolicyTree {
         recovery: &EpochProof,
         extend: impl Fn(&PolicyChain) -> Option<PolicyChain>,
     ) -> bool {
-        let (replaced, epoch) = (self.lost_groups().replaced, recovery.certificate.record.epoch);
+        let replaced = self.lost_groups().replaced;
+        let epoch = recovery.certificate.record.epoch;
         let digest = recovery.next.digest();
         let Some(position) = replaced.iter().rposition(|it| it.1 == digest) else { return false };
         let group = replaced[position].0;

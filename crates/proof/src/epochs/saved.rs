@@ -181,7 +181,8 @@ impl PolicyChain {
         check: &impl SignatureCheck,
         certificate: &StableCertificate,
     ) -> Result<Option<EpochEnd>, SavedProofError> {
-        let (head, policy) = (certificate.head, self.certifying(certificate.head.size));
+        let head = certificate.head;
+        let policy = self.certifying(certificate.head.size);
         verify_stable(policy, check, certificate)?;
         let mut ends = self.proofs().map(|proof| &proof.certificate);
         if let Some(end) = ends.find(|end| end.head.size == head.size && end.head != head) {

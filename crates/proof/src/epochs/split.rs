@@ -7,8 +7,10 @@ use std::collections::BTreeSet;
 pub(super) fn check(parent: &Policy, children: [&Policy; 2]) -> Result<(), &'static str> {
     // In a group's origin, 2f + 1 members mean the engine `ring`.
     let may_split = parent.group().is_some() || parent.origin().model == FaultModel::Bft;
-    let halves =
-        parent.group_or_root().children().filter(|_| may_split).ok_or("this group cannot split")?;
+    let halves = match parent.group_or_root().children() {
+        Some(halves) if may_split => halves,
+        _ => return Err("this group cannot split"),
+    };
     if children.map(Policy::group) != halves.map(Some)
         || children.iter().any(|it| it.origin() != parent.origin())
     {

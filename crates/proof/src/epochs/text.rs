@@ -61,7 +61,8 @@ impl PolicyChain {
         check: &impl SignatureCheck,
     ) -> Result<PolicyTree, PolicyChainError> {
         let mut tree = PolicyTree::of(self.at(self.given).unwrap_or(self.first()).clone())?;
-        let ((mut lines, _), mut recovered) = (Lines::begin(text)?, Vec::new());
+        let (mut lines, _) = Lines::begin(text)?;
+        let mut recovered = Vec::new();
         while !lines.rest.is_empty() {
             let (found, proof) = lines.proof(|origin| Some(tree.position_of(origin)))?;
             let Some((position, group)) = found.map(|it| (it, tree.chains[it].group())) else {

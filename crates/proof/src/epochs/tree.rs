@@ -104,9 +104,10 @@ impl PolicyTree {
     pub fn for_member(&self, mut group: GroupId, key: &PublicKey) -> Option<&PolicyChain> {
         loop {
             let chain = self.overlapping(group).next()?;
-            let Some([first, second]) =
-                group.children().filter(|_| !group.is_within(chain.group()))
-            else {
+            if group.is_within(chain.group()) {
+                return Some(chain);
+            }
+            let Some([first, second]) = group.children() else {
                 return Some(chain);
             };
             let begun = self
@@ -173,7 +174,8 @@ impl PolicyTree {
     }
 
     fn merge_up_to_recoveries(&mut self, other: &Self) -> Result<(), PolicyChainError> {
-        let (mut chains, mut is_related) = (Vec::new(), false);
+        let mut chains = Vec::new();
+        let mut is_related = false;
         for own in &self.chains {
             let mut branches = Vec::new();
             for theirs in other.overlapping(own.group()) {

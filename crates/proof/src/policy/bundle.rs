@@ -40,7 +40,9 @@ pub(super) fn parse(text: &str) -> Result<Policy, PolicyError> {
 
 fn parse_parts(text: &str, may_share_keys: bool) -> Result<Policy, PolicyError> {
     let mut lines = text.split_inclusive('\n').zip(1..).skip(1).peekable();
-    let (mut parts, mut keys, mut last) = (Vec::<Policy>::new(), BTreeSet::new(), 2);
+    let mut parts = Vec::<Policy>::new();
+    let mut keys = BTreeSet::new();
+    let mut last = 2;
     while let Some((line, number)) = lines.next() {
         let name = line.strip_prefix(PART_LINE).ok_or(PolicyError::Line(number))?;
         let own = std::iter::from_fn(|| lines.next_if(|it| !it.0.starts_with(PART_LINE)));

@@ -26,12 +26,17 @@ impl ReadQuorum {
         if !policy.parts.is_empty() || !layer_members(policy.text()).is_ok_and(|it| it.is_empty()) {
             return None;
         }
-        let (declared, top) = (policy.sites_line(), policy.groups.get(top)?);
-        let site_count: u16 = declared
-            .map_or(Some(1), |it| it.parse().ok().filter(|_| !it.starts_with(['0', '+'])))?;
+        let declared = policy.sites_line();
+        let top = policy.groups.get(top)?;
+        let site_count: u16 = match declared {
+            None => 1,
+            Some(text) if text.starts_with(['0', '+']) => return None,
+            Some(text) => text.parse().ok()?,
+        };
         let is_any_site = declared.is_some() && top.threshold == 1;
         let trusted = if is_any_site { &top.members[..] } else { &[policy.quorum] };
-        let (mut sites, mut common) = (Vec::new(), None);
+        let mut sites = Vec::new();
+        let mut common = None;
         for member in trusted {
             let Member::Group(number) = *member else { return None };
             let group = policy.groups.get(number)?;

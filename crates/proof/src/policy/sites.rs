@@ -65,7 +65,10 @@ impl Policy {
     #[must_use]
     pub fn is_global_quorum(&self, signed: &[bool]) -> bool {
         let Some(sites) = self.sites_line() else { return self.is_satisfied(signed) };
-        let (Some(sites), Member::Group(all)) = (crate::text::number(sites), self.quorum) else {
+        let Some(sites) = crate::text::number(sites) else {
+            return false;
+        };
+        let Member::Group(all) = self.quorum else {
             return false;
         };
         let satisfied = self.satisfied_groups(signed);

@@ -82,13 +82,17 @@ impl LayerSeats {
             if !is_removed && !comment.is(CommentKind::LAYER2) {
                 continue;
             }
-            let sequencer =
-                comment.value().and_then(parse_sequencer).filter(|_| seats.all.len() < SEATS_MAX);
+            if seats.all.len() >= SEATS_MAX {
+                return Err(MembersError::Line(comment.number));
+            }
+            let sequencer = comment.value().and_then(parse_sequencer);
             let sequencer = sequencer.ok_or(MembersError::Line(comment.number))?;
             if seats.all.iter().any(|it| it.name == sequencer.name || it.key == sequencer.key) {
                 return Err(MembersError::Twice(sequencer.name));
             }
-            seats.removed.extend(u8::try_from(seats.all.len()).ok().filter(|_| is_removed));
+            if is_removed {
+                seats.removed.extend(u8::try_from(seats.all.len()).ok());
+            }
             seats.all.push(sequencer);
             if seats.current().count() > MEMBERS_MAX {
                 return Err(MembersError::Count(MEMBERS_MAX + 1));
@@ -123,7 +127,8 @@ impl LayerSeats {
     #[must_use]
     pub fn peer_of(&self, id: u8) -> Option<u8> {
         let mut ids = self.current().map(|it| it.0);
-        let (first, second) = (ids.next()?, ids.next()?);
+        let first = ids.next()?;
+        let second = ids.next()?;
         if id == first { Some(second) } else { (id == second).then_some(first) }
     }
 

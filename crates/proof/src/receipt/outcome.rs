@@ -33,7 +33,9 @@ impl Outcome {
     /// The leaf's hash.
     #[must_use]
     pub fn leaf(&self) -> Digest {
-        let (place, time, exchange) = (self.place, self.time, base64(self.exchange));
+        let place = self.place;
+        let time = self.time;
+        let exchange = base64(self.exchange);
         let text = format!("quorate-outcome/1\nplace {place}\ntime {time}\nexchange {exchange}\n");
         leaf_hash(text.as_bytes())
     }

@@ -60,7 +60,8 @@ impl Seal {
             Word::Seal => "seal",
             Word::Promise => "promise",
         };
-        let (chain, outcomes) = (base64(chain), base64(outcomes));
+        let chain = base64(chain);
+        let outcomes = base64(outcomes);
         let stored = if *synced { "synced" } else { "written" };
         format!(
             "quorate-{kind}/1\n{origin}\nepoch {epoch}\nfirst {first}\nnext {next}\n\

@@ -170,7 +170,8 @@ impl FinalReceipt {
         let mut text = format!("quorate-final/1\nplace {place}\ntime {time}\nsalt {salt}\npath");
         text.extend(path.iter().map(|digest| format!(" {}", base64(digest))));
         let EntryFacts { index, epoch, time, state, salt } = batch.facts;
-        let (state, salt) = (base64(state), base64(salt));
+        let state = base64(state);
+        let salt = base64(salt);
         text.push_str(&format!("\nentry {index} {epoch} {time} {state} {salt}"));
         for (name, part) in [("exchange", &batch.exchange), ("answer", &batch.answer)] {
             text.push_str(&format!("\n{name} {}\n", part.split('\n').count()));

@@ -95,7 +95,8 @@ fn a_rogue_key_and_a_repeated_key_are_refused() {
 fn infinity_and_points_outside_the_subgroup_are_refused() {
     fn point<const N: usize>(flags: u8, x: u8) -> [u8; N] {
         let mut bytes = [0; N];
-        (bytes[0], bytes[N - 1]) = (flags, x);
+        bytes[0] = flags;
+        bytes[N - 1] = x;
         bytes
     }
     let outside =

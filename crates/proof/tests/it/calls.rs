@@ -21,7 +21,8 @@ fn text(value: &Value) -> &str {
 
 fn check(case: &Value, saved: &[u8]) -> Result<(ProvenCall, SentRequest), &'static str> {
     let policy = Policy::parse(text(&CASES["policies"][text(&case["policy"])])).unwrap();
-    let (to, now) = (text(&case["to"]).parse().unwrap(), UnixMillis(case["now"].as_u64().unwrap()));
+    let to = text(&case["to"]).parse().unwrap();
+    let now = UnixMillis(case["now"].as_u64().unwrap());
     let call = parse_request(saved).map_err(|it| it.code())?;
     let proven = verify_call(&policy, &Strict, &call, &to, now).map_err(|it| it.code())?;
     Ok((proven, SentRequest { fields: Vec::new(), ..call }))

@@ -24,7 +24,8 @@ fn a_certificate_proves_what_its_cosignatures_do_in_fewer_bytes() {
 fn a_certificate_with_any_byte_changed_or_missing_proves_nothing() {
     let (policy, proof) = example();
     for index in 0..proof.checkpoint.signatures[1].bytes.len() {
-        let (mut changed, mut cut) = (proof.checkpoint.clone(), proof.checkpoint.clone());
+        let mut changed = proof.checkpoint.clone();
+        let mut cut = proof.checkpoint.clone();
         changed.signatures[1].bytes[index] ^= 0b1001;
         cut.signatures[1].bytes.truncate(index);
         assert!(verify_checkpoint(&policy, &Strict, &changed).is_err(), "byte {index}");
@@ -34,7 +35,8 @@ fn a_certificate_with_any_byte_changed_or_missing_proves_nothing() {
 
 #[test]
 fn a_signer_in_both_a_certificate_and_its_own_line_counts_once() {
-    let (policy, mut two) = (example().0, TlogProof::parse(PROOF).unwrap());
+    let policy = example().0;
+    let mut two = TlogProof::parse(PROOF).unwrap();
     two.checkpoint.signatures.pop();
     let short = TlogProof::parse(&with_certificate(&policy, &two.text()).unwrap()).unwrap();
     two.checkpoint.signatures.extend(short.checkpoint.signatures);

@@ -28,7 +28,8 @@ fn mutated(bytes: &[u8]) -> impl Strategy<Value = Vec<u8>> + use<> {
             if bytes.is_empty() {
                 break;
             }
-            let (index, other) = (index.index(bytes.len()), other.index(bytes.len()));
+            let index = index.index(bytes.len());
+            let other = other.index(bytes.len());
             match edit {
                 0 => bytes[index] = value,
                 1 => drop(bytes.remove(index)),

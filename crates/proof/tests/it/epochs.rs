@@ -44,7 +44,8 @@ fn proposal(chain: &PolicyChain, config: &str) -> NextEpoch {
 
 /// Ends the newest epoch after ten entries.
 fn certify(chain: &PolicyChain, next: NextEpoch, signers: &[u16]) -> EpochProof {
-    let (epoch, size) = (chain.epoch(), 10 * chain.epoch().next().0);
+    let epoch = chain.epoch();
+    let size = 10 * chain.epoch().next().0;
     let (signing, policy) = match next.kind {
         EpochKind::Recover => (epoch.next(), next.digest()),
         _ => (epoch, chain.newest().digest()),
@@ -58,12 +59,14 @@ fn certify(chain: &PolicyChain, next: NextEpoch, signers: &[u16]) -> EpochProof 
         replay: Digest([2; 32]),
         engine: engine_digest(&policy, ""),
     };
-    let (state, kind) = (state_digest(&record), EntryKind::Policy(next.digest()));
+    let state = state_digest(&record);
+    let kind = EntryKind::Policy(next.digest());
     let entry = Entry { index: Index(size - 1), epoch, time: record.time, state, kind };
     let mut frontier = Frontier::new();
     (1..size).for_each(|number| frontier.push(leaf_hash(&number.to_be_bytes())));
     let path = frontier.append(&[entry.leaf()]).swap_remove(0);
-    let (head, last_entry) = (Head { size, root: frontier.root() }, entry.text());
+    let head = Head { size, root: frontier.root() };
+    let last_entry = entry.text();
     let mut certificate =
         StableCertificate { head, cosignatures: Vec::new(), last_entry, path, record };
     cosign(&members(signing), &mut certificate, signers);
@@ -162,7 +165,8 @@ fn any_policy_leads_to_the_whole_chain() {
 
 #[test]
 fn a_fork_stops_only_those_who_relied_on_its_keys() {
-    let (mut followed, rival) = (chain(&["a", "b"]), chain(&["a", "x", "y"]));
+    let mut followed = chain(&["a", "b"]);
+    let rival = chain(&["a", "x", "y"]);
     assert_eq!(followed.merge(&rival), Err(PolicyChainError::Fork(Epoch(1))));
     let mut given = PolicyChain::parse(&followed.text(), &Strict).unwrap();
     assert_eq!(given.merge(&rival), Ok(()));
@@ -299,7 +303,8 @@ fn appended(text: &str, origin: &str, EpochProof { certificate, next }: &EpochPr
     let lines = |it: &Successor| {
         format!("policy {}\nconfig {}\n", STANDARD.encode(&it.policy), STANDARD.encode(&it.config))
     };
-    let (kind, certificate) = (next.kind.word(), STANDARD.encode(certificate.to_wire()));
+    let kind = next.kind.word();
+    let certificate = STANDARD.encode(certificate.to_wire());
     format!("{text}end {kind} {origin}\ncertificate {certificate}\n")
         + &String::from_iter(next.successors.iter().map(lines))
 }
@@ -395,14 +400,16 @@ fn a_stored_certificate_counts_only_up_to_the_end_of_its_epoch() {
         let mut certificate = known.end_of(Epoch(epoch)).unwrap().certificate.clone();
         let mut entry = Entry::parse(&certificate.last_entry).unwrap();
         let record = &mut certificate.record;
-        (record.next_index, record.time) = (Index(size), UnixMillis(record.time.0 + later_ms));
-        (entry.index, entry.time, entry.state) =
-            (Index(size - 1), record.time, state_digest(record));
+        record.next_index = Index(size);
+        record.time = UnixMillis(record.time.0 + later_ms);
+        entry.index = Index(size - 1);
+        entry.time = record.time;
+        entry.state = state_digest(record);
         let mut frontier = Frontier::new();
         (1..size).for_each(|_| frontier.push(Digest::ZERO));
         certificate.path = frontier.append(&[entry.leaf()]).swap_remove(0);
-        (certificate.head, certificate.last_entry) =
-            (Head { size, root: frontier.root() }, entry.text());
+        certificate.head = Head { size, root: frontier.root() };
+        certificate.last_entry = entry.text();
         cosign(&members(Epoch(epoch)), &mut certificate, &[0, 1, 3]);
         let end = known.verify_stored(&Strict, &certificate);
         end.map(|end| end.map(|end| end.index.0)).map_err(|error| error.code())

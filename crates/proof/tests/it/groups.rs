@@ -33,7 +33,9 @@ fn a_bundle() -> &'static str {
 fn admitted(by: &str, shared: &[&str], path: &str) -> Result<String, &'static str> {
     let rule =
         TenantRule::parse(by, &shared.iter().map(|it| it.to_string()).collect::<Vec<_>>()).unwrap();
-    let (method, path, query) = ("GET".into(), path.into(), "?".into());
+    let method = "GET".into();
+    let path = path.into();
+    let query = "?".into();
     let request = Request {
         method,
         path,
@@ -136,7 +138,8 @@ proptest! {
 
     #[test]
     fn the_names_of_groups_read_back_and_sort_as_text(a in "g[01]{0,34}", b in "g[01]{0,4}|order") {
-        let (one, other) = (GroupId::parse(&a), GroupId::parse(&b));
+        let one = GroupId::parse(&a);
+let other = GroupId::parse(&b);
         prop_assert_eq!(one.map(|it| it.to_string()), (a.len() <= 33).then(|| a.clone()));
         prop_assert!(one.is_none() || one.cmp(&other) == a.cmp(&b));
     }

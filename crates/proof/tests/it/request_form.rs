@@ -101,7 +101,8 @@ fn a_key_without_quotes_is_the_same_key() {
     };
     let coverage = Coverage::default();
     let rules = quorate_proof::FieldRules { chain: Default::default(), coverage: &coverage };
-    let (bare, quoted) = (with("k".repeat(22)), with(format!("\"{}\"", "k".repeat(22))));
+    let bare = with("k".repeat(22));
+    let quoted = with(format!("\"{}\"", "k".repeat(22)));
     assert_eq!(rules.check_request(&bare), Ok(()));
     assert_eq!(rules.whole_fingerprint(&bare), rules.whole_fingerprint(&quoted));
     let short = with("k".repeat(21));

@@ -289,7 +289,8 @@ impl tlog_tiles::HashReader for Hashes {
 fn another_implementation_of_the_tree_has_the_same_roots_and_paths() {
     use tlog_tiles::{check_record, node_hash as their_node, prove_record, record_hash, tree_hash};
     let theirs = |digest: Digest| tlog_tiles::Hash(digest.0);
-    let (left, right) = (leaf_hash(b"left"), leaf_hash(b"right"));
+    let left = leaf_hash(b"left");
+    let right = leaf_hash(b"right");
     assert_eq!(theirs(left), record_hash(b"left"));
     assert_eq!(theirs(node_hash(&left, &right)), their_node(theirs(left), theirs(right)));
     let mut stored = Hashes(Vec::new());

@@ -121,14 +121,15 @@ fn the_worked_example_and_richer_exchanges_pass_the_script() {
 fn sample(seed: u64, count: usize) -> usize {
     let originals = exchanges();
     let mut rng = TestRng(seed);
-    let passes = (0..count).filter(|_| {
+    let mut passes = 0;
+    for _attempt in 0..count {
         let mut files = originals[rng.below(originals.len())].clone();
         // Each seed changes only one of the three files.
         rng.mutate(&mut files[usize::try_from(seed % 3).unwrap_or(0)]);
         let [policy, request, response] = files;
-        assert_agreement(&policy, &request, &response)
-    });
-    passes.count()
+        passes += usize::from(assert_agreement(&policy, &request, &response));
+    }
+    passes
 }
 
 #[test]

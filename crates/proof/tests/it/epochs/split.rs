@@ -27,7 +27,8 @@ fn quorum(keys: Range<usize>) -> Quorum {
 }
 
 fn part_with(name: &str, keys: Range<usize>) -> String {
-    let (threshold, quorum) = (keys.len() * 3 / 4, quorum(keys));
+    let threshold = keys.len() * 3 / 4;
+    let quorum = quorum(keys);
     let origin = GroupOrigin { base: quorum.origin.clone(), group: group(name) };
     format!(
         "{RULES}# quorate-tenant/1 path /kv/{{tenant}}\n{}",
@@ -148,7 +149,8 @@ fn the_first_policy_and_the_newest_bundle_lead_to_the_same_tree() {
 
 #[test]
 fn a_half_is_followed_without_regard_to_its_sibling() {
-    let (once, mut known) = (split(&plain(), "g"), parse(&plain()));
+    let once = split(&plain(), "g");
+    let mut known = parse(&plain());
     let mut follow = |name, text: &str| {
         let sequel = known.overlapping(group(name)).next().unwrap().parse_sequel(text, &Strict)?;
         known.merge(&sequel).map(|()| epochs(&known))
@@ -208,13 +210,15 @@ fn lost_group(is_rival_earlier: bool) -> [(&'static str, String); 3] {
 #[test]
 fn the_ordering_group_replaces_a_lost_group_and_its_split() {
     let [rival, unnamed, named] = lost_group(false).map(|it| it.1);
-    let ([.., (_, later)], mut followed, mut merged) =
-        (lost_group(true), parse(&rival), parse(&rival));
+    let [.., (_, later)] = lost_group(true);
+    let mut followed = parse(&rival);
+    let mut merged = parse(&rival);
     followed.follow(group("g0"), &later, &Strict).unwrap();
     merged.merge(&followed).unwrap();
     assert_eq!(merged.text(), later);
     for start in [parse(&rival), parse(parse(&rival).root().text())] {
-        let (mut followed, mut merged) = (start.clone(), start);
+        let mut followed = start.clone();
+        let mut merged = start;
         let split = "g0 1, g1 1, order 0";
         for (text, expected) in
             [(&rival, split), (&unnamed, split), (&named, "g 2, order 1"), (&rival, "g 2, order 1")]
