@@ -61,13 +61,7 @@ impl Failure {
     /// Reports an unusable configuration, with exit code 2.
     #[cfg(target_os = "linux")]
     pub(crate) fn config(path: &std::path::Path, error: &quorate_config::ConfigError) -> Self {
-        use quorate_config::ConfigError::{Referenced, Unreadable};
-        let failure = match error {
-            // These errors already name the file.
-            Unreadable { .. } | Referenced { .. } => Self::usage(error.code(), error),
-            _ => Self::usage(error.code(), format_args!("{}: {error}", path.display())),
-        };
-        Self { hint: error.hint().map(str::to_owned), ..failure }
+        quorate_audit::Error::config(path, error).into()
     }
 
     /// Attributes a failed replay of the log to a changed setting, if there is one.
@@ -89,5 +83,37 @@ impl Failure {
             true => failure.hint("this argument takes a path on this machine, not a URL"),
             false => failure,
         }
+    }
+}
+
+#[cfg(target_os = "linux")]
+impl From<quorate_audit::Error> for Failure {
+    fn from(quorate_audit::Error { kind, code, message, hint }: quorate_audit::Error) -> Self {
+        let exit = match kind {
+            quorate_audit::ErrorKind::Failed => Exit::Failed,
+            quorate_audit::ErrorKind::Usage => Exit::Usage,
+            quorate_audit::ErrorKind::NotVerified => Exit::NotVerified,
+        };
+        Self { exit, code, message, hint }
+    }
+}
+
+#[cfg(target_os = "linux")]
+impl From<quorate_audit::finding::Finding> for Failure {
+    fn from(finding: quorate_audit::finding::Finding) -> Self {
+        finding.failure().into()
+    }
+}
+
+/// A command's own failure may end an audit too.
+#[cfg(target_os = "linux")]
+impl From<Failure> for quorate_audit::finding::AuditError {
+    fn from(Failure { exit, code, message, hint }: Failure) -> Self {
+        let kind = match exit {
+            Exit::Done | Exit::Failed => quorate_audit::ErrorKind::Failed,
+            Exit::Usage => quorate_audit::ErrorKind::Usage,
+            Exit::NotVerified => quorate_audit::ErrorKind::NotVerified,
+        };
+        Self::Failed(quorate_audit::Error { kind, code, message, hint })
     }
 }

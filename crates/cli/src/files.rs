@@ -1,32 +1,22 @@
 //! Reads and writes the commands' files, and distinguishes mistyped paths from URLs.
 
 use crate::Failure;
+#[cfg(target_os = "linux")]
+pub(crate) use quorate_audit::files::{
+    NO_LOG_HINT, create_temp_folder, load_config_for_log, load_sequencer, remove_folder,
+};
 use quorate_client::{Pins, Url};
 #[cfg(target_os = "linux")]
-use quorate_config::{Config, SequencerConfig};
-#[cfg(target_os = "linux")]
-use quorate_host::program::remove_written;
+use quorate_config::Config;
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
-use quorate_system::files::{self, Staging};
+use quorate_system::files::{self, Staging, read_limited};
 use quorate_types::plain_text;
-#[cfg(not(target_os = "linux"))]
-use std::fs::remove_dir_all as remove_written;
 use std::{
-    fs,
-    io::{self, Read},
+    fs, io,
     net::{Ipv4Addr, ToSocketAddrs as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    thread::sleep,
-    time::{Duration, Instant},
 };
-
-/// How long an exiting program may still write to its folder.
-const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The advice for a command that needs a log, and got a sequencer's files.
-pub(crate) const NO_LOG_HINT: &str =
-    "a sequencer keeps no log; run this at a replica, whose log has every request of layer 2";
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     fs::read(path).map_err(|error| Failure::file(path, &error))
@@ -40,15 +30,6 @@ pub(crate) fn read_input(path: &Path, stdin_bytes_max: u64) -> Result<Vec<u8>, F
     read_limited(io::stdin().lock(), stdin_bytes_max).map_err(|error| Failure::file(path, &error))
 }
 
-/// Reads all input, and fails if it has more than `bytes_max` bytes.
-pub(crate) fn read_limited(input: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if input.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)? as u64 > bytes_max {
-        return Err(io::Error::other(format!("the input has more than {bytes_max} bytes")));
-    }
-    Ok(bytes)
-}
-
 /// Reads a text file. Accepts a BOM, UTF-16 and CRLF, as editors write them.
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
     plain_text(&read(path)?).map_err(|error| {
@@ -60,22 +41,6 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
 #[cfg(target_os = "linux")]
 pub(crate) fn load_config(path: &Path) -> Result<Config, Failure> {
     Config::load(path).map_err(|error| Failure::config(path, &error))
-}
-
-/// Loads a sequencer's configuration. Returns `None` if the file is not a sequencer's.
-#[cfg(target_os = "linux")]
-pub(crate) fn load_sequencer(path: &Path) -> Result<Option<SequencerConfig>, Failure> {
-    let loaded = SequencerConfig::is_sequencer_file(path).then(|| SequencerConfig::load(path));
-    loaded.transpose().map_err(|error| Failure::config(path, &error))
-}
-
-/// Loads the `quorate.toml` of a replica whose log a command needs.
-#[cfg(target_os = "linux")]
-pub(crate) fn load_config_for_log(path: &Path) -> Result<Config, Failure> {
-    load_config(path).map_err(|failure| match &*failure.code {
-        "config-is-sequencer" => failure.hint(NO_LOG_HINT),
-        _ => failure,
-    })
 }
 
 /// Lets the owner of `keys` use the data that root has written, or says how to.
@@ -230,50 +195,9 @@ pub(crate) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), 
     Ok((sent, received.map_err(|error| invalid(&response, error))?))
 }
 
-/// Creates a temporary folder whose name begins with `prefix`. Other users cannot enter it.
-pub(crate) fn create_temp_folder(prefix: &str) -> Result<PathBuf, Failure> {
-    let mut random = [0; 8];
-    getrandom::fill(&mut random).map_err(|error| {
-        Failure::failed("key-randomness", format_args!("no randomness: {error}"))
-    })?;
-    let name = format!("{prefix}-{:016x}", u64::from_le_bytes(random));
-    let path = std::env::temp_dir().join(name);
-    fs::DirBuilder::new().mode(0o700).create(&path).map_err(|error| {
-        Failure::file(&path, &error).hint("set TMPDIR to a writable folder that allows executables")
-    })?;
-    Ok(path)
-}
-
-/// Removes a folder, and retries while a program that is ending still writes to it.
-pub(crate) fn remove_folder(path: &Path) {
-    let deadline = Instant::now() + REMOVE_TIMEOUT;
-    while remove_written(path).is_err() && path.exists() && Instant::now() < deadline {
-        sleep(Duration::from_millis(50));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn a_temporary_folder_is_private_and_is_removed_whatever_its_modes() {
-        let folder = create_temp_folder("quorate-test").unwrap();
-        assert_eq!(folder.metadata().unwrap().mode() & 0o777, 0o700);
-        fs::create_dir_all(folder.join("closed/inner")).unwrap();
-        let no_mode = std::os::unix::fs::PermissionsExt::from_mode(0o0);
-        fs::set_permissions(folder.join("closed"), no_mode).unwrap();
-        remove_folder(&folder);
-        assert!(!folder.exists());
-    }
-
-    #[test]
-    fn input_above_the_limit_is_refused_and_not_truncated() {
-        assert_eq!(read_limited(&b"tea"[..], 3).unwrap(), b"tea");
-        let error = read_limited(&b"teas"[..], 3).unwrap_err();
-        assert_eq!(error.to_string(), "the input has more than 3 bytes");
-    }
 
     #[test]
     fn a_missing_path_is_distinguished_from_a_url_without_a_scheme() {

@@ -1,7 +1,8 @@
 //! Sends plain requests to gateways and operations listeners. Their responses have no proof.
 
 use crate::{Failure, trust::transport_hint};
-use quorate_client::{Authorities, Call, Endpoint, plain_with};
+pub(crate) use quorate_client::transport::TIMEOUT_PER_MEBIBYTE;
+use quorate_client::{Authorities, Call, Endpoint, plain_with, transport};
 use quorate_proof::ReceivedResponse;
 use std::time::Duration;
 
@@ -9,10 +10,6 @@ use std::time::Duration;
 pub(crate) fn restart_wait(max_time: Option<u64>) -> Duration {
     max_time.map_or(Duration::from_secs(120), |_| Duration::ZERO)
 }
-
-/// The extra time that a gateway gets per MiB of body: one second for the transfer, and one that it
-/// waits for its quorum.
-pub(crate) const TIMEOUT_PER_MEBIBYTE: Duration = Duration::from_secs(2);
 
 /// Sends a request unchanged, without retries.
 pub(crate) async fn request(
@@ -42,9 +39,6 @@ pub(crate) fn json_call(method: &str, path: &str, body: Vec<u8>) -> Call {
 
 /// Turns an unexpected response into a failure, with the response's own code and detail if present.
 pub(crate) fn unexpected(endpoint: &Endpoint, response: &ReceivedResponse) -> Failure {
-    let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let member = |name: &str| problem.get(name).and_then(|value| value.as_str()).map(str::to_owned);
-    let code = member("code").unwrap_or_else(|| "answer-unexpected".to_owned());
-    let detail = member("detail").unwrap_or_else(|| "no reason is given".to_owned());
-    Failure::failed(code, format!("{endpoint} answers {}: {detail}", response.status))
+    let (code, message) = transport::describe_unexpected(endpoint, response);
+    Failure::failed(code, message)
 }

@@ -9,7 +9,7 @@
 //! | `arguments`, `setup`, `wait` | parse the arguments that several commands take |
 //! | `runtime` | runs asynchronous code, and waits for signals |
 //! | `console`, `log` | write results and events, as text or JSON |
-//! | `notices`, `optimisation` | print what the tracer notices, and that a build is slow |
+//! | `notices`, `optimisation` | print what the tracer or an audit notices, and that a build is slow |
 //! | `failure` | defines exit codes, and errors with a code and a hint |
 //! | `files`, `keys` | read and write files and clients' keys |
 //! | `own_member`, `saved_member` | find the member of `$QUORATE_CONFIG`, and read a saved one |
@@ -17,7 +17,11 @@
 //! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
 //! | `groups` | has the options for groups, selects one's policy, and asks for their status |
 //! | `sites` | describes the sites in a status |
-//! | `audit`, `backup`, `overlay` | check a log and a backup's manifest, and change neither |
+//! | `audit_report` | prints what the crate `quorate-audit` has checked |
+//! | `policies`, `members` | follow changes of members, and fetch the proposals for one |
+//! | `first_version` | compares a new member's first version with the cluster's |
+//! | `tolerance` | has the arguments for how an executed request may differ from the sent one |
+//! | `stored_logs` | tests the commands that read stored logs |
 //! | `session` | holds what the commands of the session tier share |
 //!
 //! A command is a struct of arguments with `run(self, &Console) -> Result<Exit, Failure>`. One that
@@ -31,9 +35,7 @@
 
 mod arguments;
 #[cfg(target_os = "linux")]
-mod audit;
-#[cfg(target_os = "linux")]
-mod backup;
+mod audit_report;
 #[cfg_attr(not(target_os = "linux"), path = "command/verifying.rs")]
 mod command;
 mod console;
@@ -54,8 +56,6 @@ mod notices;
 #[cfg(target_os = "linux")]
 mod operations;
 mod optimisation;
-#[cfg(target_os = "linux")]
-mod overlay;
 #[cfg(target_os = "linux")]
 mod own_member;
 mod policies;

@@ -1,7 +1,28 @@
-//! Tells the user what the tracer notices about a program that a command runs.
+//! Tells the user what the tracer notices about a program that a command runs, and how an audit goes.
 
 use crate::Console;
+use indicatif::ProgressBar;
+use quorate_audit::{Event, Listener};
 use quorate_host::program::{CALLS_UNDETECTED, NoticeBoard};
+use quorate_system::locked;
+use std::sync::Mutex;
+
+const PROGRESS_TEMPLATE: &str = "{bar:40} {pos}/{len} entries, {per_sec}, {eta} left";
+
+/// Returns a listener that prints an audit's warnings, and shows its progress.
+pub(crate) fn listener(console: &Console) -> Listener {
+    let console = console.clone();
+    let bar = Mutex::new(ProgressBar::hidden());
+    Listener::new(move |event| match event {
+        Event::Warning { code, message } => console.warning(code, message),
+        Event::Untraced => note_if_untraced(false, &console),
+        Event::Began { size, first } => {
+            *locked(&bar) = console.progress_bar(size, PROGRESS_TEMPLATE).with_position(first);
+        }
+        Event::Checked => locked(&bar).inc(1),
+        Event::Ended => locked(&bar).finish_and_clear(),
+    })
+}
 
 /// Like [`printing_board`], and says so if outside calls cannot be noticed.
 pub(crate) fn notice_board(is_traced: bool, console: &Console) -> NoticeBoard {

@@ -17,8 +17,7 @@ use quorate_config::Config;
 #[cfg(target_os = "linux")]
 use quorate_ledger::FileDisk;
 use quorate_proof::{
-    GroupId, MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse,
-    Strict,
+    MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse, Strict,
 };
 use quorate_types::Epoch;
 use std::{path::Path, time::Duration};
@@ -96,21 +95,11 @@ pub(crate) async fn fetch_proof(
     }
 }
 
-/// Adds what a log's folder or an archive can prove. Its files fail later if they are unrelated.
-#[cfg(target_os = "linux")]
-pub(crate) fn add_stored(chain: &mut PolicyChain, disk: &FileDisk) -> Result<(), Failure> {
-    let text = quorate_ledger::policies::read(disk)
-        .map_err(|error| Failure::failed(error.code(), error))?;
-    let half = quorate_ledger::policies::group(disk)
-        .map_err(|error| Failure::failed(error.code(), error))?;
-    add_related(chain, text.map(|it| PolicyTree::parse(&it, &Strict)).transpose()?, half)
-}
-
 /// Moves a configuration past the splits that a backup can prove, into its member's half.
 #[cfg(target_os = "linux")]
 pub(crate) fn with_backup(config: Config, backup: &Path) -> Result<Config, Failure> {
     let mut chain = PolicyChain::clone(config.policies());
-    add_stored(
+    quorate_audit::files::add_stored_policies(
         &mut chain,
         &FileDisk::open(backup.join("log")).map_err(|it| Failure::failed(it.code(), it))?,
     )?;
@@ -118,19 +107,6 @@ pub(crate) fn with_backup(config: Config, backup: &Path) -> Result<Config, Failu
         return Ok(config);
     }
     config.with_chain(chain).map_err(|it| Failure::usage(it.code(), it))
-}
-
-/// `half` is the group to follow at later splits.
-pub(crate) fn add_related(
-    chain: &mut PolicyChain,
-    other: Option<PolicyTree>,
-    half: Option<GroupId>,
-) -> Result<(), Failure> {
-    let group = half.filter(|it| it.is_within(chain.group())).unwrap_or(chain.group());
-    match other.and_then(|it| Some(chain.merge(it.overlapping(group).next()?))) {
-        None | Some(Ok(()) | Err(PolicyChainError::Unrelated)) => Ok(()),
-        Some(Err(error)) => Err(error.into()),
-    }
 }
 
 /// Explains why an entry of this epoch may not verify, if a recovery has ended the epoch.

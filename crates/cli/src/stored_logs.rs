@@ -3,17 +3,16 @@
 mod edits;
 mod forged;
 mod outsider;
+mod pruning;
 mod recovery;
 mod since;
 
-use crate::{
-    Failure, Program,
+use crate::{Failure, Program, command::Command, console::tests::json_lines};
+use clap::{FromArgMatches as _, Subcommand as _};
+use quorate_audit::{
     backup::{Manifest, list_files},
-    command::Command,
-    console::tests::json_lines,
     overlay::open_read_only,
 };
-use clap::{FromArgMatches as _, Subcommand as _};
 use quorate_ledger::{FileDisk, Log, LogError, Owner, archive};
 use quorate_proof::PolicyChain;
 use quorate_types::{LogItem, ReplicaId, Slot, StableCertificate};

@@ -23,6 +23,20 @@ use tokio::time::{Instant, timeout};
 /// A service's response has up to 100 header lines. Its proof and front ends add more.
 const HEADER_LINES_MAX: usize = 200;
 
+/// The extra time that a gateway gets per MiB of body: one second for the transfer, and one that it
+/// waits for its quorum.
+pub const TIMEOUT_PER_MEBIBYTE: Duration = Duration::from_secs(2);
+
+/// Returns the code and the message for an unexpected response, from its problem document if any.
+#[must_use]
+pub fn describe_unexpected(endpoint: &Endpoint, response: &ReceivedResponse) -> (String, String) {
+    let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let member = |name: &str| problem.get(name).and_then(|value| value.as_str()).map(str::to_owned);
+    let code = member("code").unwrap_or_else(|| "answer-unexpected".to_owned());
+    let detail = member("detail").unwrap_or_else(|| "no reason is given".to_owned());
+    (code, format!("{endpoint} answers {}: {detail}", response.status))
+}
+
 /// Keep-alive connections to any number of gateways.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {

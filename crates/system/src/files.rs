@@ -31,6 +31,17 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
     missing.into_iter().try_for_each(sync_parent)
 }
 
+/// Reads all input, and fails if it has more than `bytes_max` bytes.
+pub fn read_limited(input: impl io::Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if io::Read::read_to_end(&mut input.take(bytes_max.saturating_add(1)), &mut bytes)? as u64
+        > bytes_max
+    {
+        return Err(io::Error::other(format!("the input has more than {bytes_max} bytes")));
+    }
+    Ok(bytes)
+}
+
 /// Writes or replaces a file, durably. A crash leaves the old file or the new one.
 pub fn write(path: &Path, bytes: impl AsRef<[u8]>) -> io::Result<()> {
     write_with_mode(path, bytes.as_ref(), 0o666)
@@ -166,5 +177,12 @@ mod tests {
         write_private(&file, "new").unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "new");
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
+    }
+
+    #[test]
+    fn input_above_the_limit_is_refused_and_not_truncated() {
+        assert_eq!(read_limited(&b"tea"[..], 3).unwrap(), b"tea");
+        let error = read_limited(&b"teas"[..], 3).unwrap_err();
+        assert_eq!(error.to_string(), "the input has more than 3 bytes");
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
-const ALLOWED: [(&str, &[&str]); 22] = [
+const ALLOWED: [(&str, &[&str]); 23] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -38,6 +38,13 @@ const ALLOWED: [(&str, &[&str]); 22] = [
             "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
+    (
+        "audit",
+        &[
+            "node", "config", "host", "system", "client", "gateway", "ledger", "replica",
+            "service", "rollup", "proof", "crypto", "groups",
+        ],
+    ),
     ("cli", ALL_LIBRARIES),
     ("sim", &["rollup", "replica", "protocol", "service", "ledger", "proof", "crypto", "groups"]),
     ("quorate", &["cli", "service"]),
@@ -49,7 +56,7 @@ const ALLOWED: [(&str, &[&str]); 22] = [
 /// All crates except `cli` and `quorate`.
 const ALL_LIBRARIES: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
-    "session", "system", "host", "config", "node", "sim", "groups",
+    "session", "system", "host", "config", "node", "audit", "sim", "groups",
 ];
 
 /// These crates must not depend on any package in [`IO`], not even indirectly.

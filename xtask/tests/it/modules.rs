@@ -48,10 +48,11 @@ const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_
                               request_starts timer_file versions store_folder plan port error \
                               messages rules notices threads descendants exits files";
 
-/// The modules of `cli::audit`, likewise. All of them may use `backup`.
-const AUDIT_LAYERS: &str = "archive outsider report walk upstream shortcut program differences \
-                            tiles source folder sequencer summary exchanges signatures replay \
-                            since evidence finding";
+/// The modules of `audit`, likewise.
+const AUDIT_LAYERS: &str = "archive outsider walk upstream shortcut program differences tiles \
+                            source folder sequencer summary exchanges signatures replay since \
+                            evidence finding backup overlay files events error Listener \
+                            Event Error ErrorKind";
 
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the
 /// crate's root.
@@ -201,15 +202,10 @@ fn a_module_of_host_uses_only_the_modules_below_it() {
 #[test]
 fn audits_and_backups_use_only_the_modules_below_them() {
     let layers = Vec::from_iter(AUDIT_LAYERS.split(' '));
-    let mut modules = modules("cli");
+    let mut modules = modules("audit");
     modules.iter_mut().for_each(|module| module.uses.truncate(module.production_uses));
-    let is_allowed = |from: &[String], to: &[String]| match (from, to) {
-        ([one, from @ ..], [other, to @ ..]) if other == "audit" => match one.as_str() {
-            "audit" => from.is_empty() || points_down(&layers, from, to),
-            name => !["backup", "overlay"].contains(&name),
-        },
-        _ => true,
-    };
+    let is_allowed =
+        |from: &[String], to: &[String]| from.is_empty() || points_down(&layers, from, to);
     assert_none(refused(&modules, is_allowed), "imports against the order of the audit's modules");
 }
 

@@ -1,6 +1,7 @@
 //! `quorate archive`: writes the certified log to files that can be verified without the cluster.
 
-use crate::{Console, Exit, Failure, audit::archive::failure, files, overlay};
+use crate::{Console, Exit, Failure, files};
+use quorate_audit::{archive::failure, overlay};
 use quorate_config::Config;
 use quorate_ledger::{
     FileDisk, Log, LogError, LogReader,

@@ -2,25 +2,26 @@
 
 use crate::{
     Console, Exit, Failure, Program,
-    arguments::parse_url,
-    audit::{
-        archive, audit,
-        finding::{AuditError, AuditResult},
-        folder::DataFolder,
-        outsider::Outsider,
-        report,
-        sequencer::{SequencerFolder, SequencerReport},
-        since::EarlierHead,
-        source::LogSource,
-        upstream::FreshInstance,
-        walk::{Replayer, Scope},
-    },
-    backup::Manifest,
+    arguments::{parse_instance_url, parse_url},
+    audit_report::AuditReport,
     files,
     groups::GroupChoice,
+    notices::listener,
     runtime::block_on,
     status, trust,
     verdict::unverified,
+};
+use quorate_audit::{
+    archive, audit,
+    backup::Manifest,
+    finding::{AuditError, AuditResult},
+    folder::DataFolder,
+    outsider::Outsider,
+    sequencer::{SequencerFolder, SequencerReport},
+    since::EarlierHead,
+    source::LogSource,
+    upstream::FreshInstance,
+    walk::{Replayer, Scope},
 };
 use quorate_proof::{Policy, PolicyChain};
 use std::path::{Path, PathBuf};
@@ -101,7 +102,7 @@ impl Audit {
         match audited {
             Ok(()) => Ok(Exit::Done),
             Err(AuditError::Failed(failure)) => {
-                Err(files::note_missing_path(&self.source, failure))
+                Err(files::note_missing_path(&self.source, failure.into()))
             }
             Err(AuditError::Finding(mut finding)) => {
                 if finding.code == "audit-upstream-differs"
@@ -110,7 +111,7 @@ impl Audit {
                     finding.reason += &format!("; {changes}");
                 }
                 let (index, code) = (finding.index, &*finding.code);
-                let failure = finding.failure();
+                let failure = Failure::from(finding.failure());
                 if console.is_json() {
                     let mut json = unverified(&failure);
                     json["index"] = index.map_or(serde_json::Value::Null, |index| index.0.into());
@@ -160,11 +161,7 @@ impl Audit {
         folder.audit(self.policy_for_files()?.newest().clone(), program.services())
     }
 
-    async fn audit(
-        &self,
-        program: &Program,
-        console: &Console,
-    ) -> AuditResult<report::AuditReport> {
+    async fn audit(&self, program: &Program, console: &Console) -> AuditResult<AuditReport> {
         let services = program.services();
         // A sequencer's operator must learn where to audit, whatever else the command lacks.
         self.config.as_deref().map(files::load_config_for_log).transpose()?;
@@ -177,7 +174,10 @@ impl Audit {
             let mut policies = self.policy_for_files()?;
             files.add_policies(&mut policies)?;
             let (scope, replayer) = (self.scope(&policies)?, self.replayer(&policies, console)?);
-            return archive::audit(&policies, &files, scope, services, replayer, console).await;
+            let audited =
+                archive::audit(&policies, &files, scope, services, replayer, &listener(console))
+                    .await?;
+            return Ok(AuditReport::new(&policies, audited));
         }
         let (trusted, mut source) = self.open_source().await?;
         let policies = source.extended(trusted).await?;
@@ -196,7 +196,7 @@ impl Audit {
             (Some(secrets), LogSource::Folder(log)) => {
                 let backup = Path::new(&self.source);
                 let outsider = Outsider { backup, secrets, policies: &policies };
-                Replayer::Instance(Box::new(outsider.instance(log, console)?))
+                Replayer::Instance(Box::new(outsider.instance(log, &listener(console))?))
             }
             _ => self.replayer(&policies, console)?,
         };
@@ -205,7 +205,8 @@ impl Audit {
         {
             instance.use_states_of(log, path).await;
         }
-        let result = audit(&policies, &mut source, scope, services, replayer, console).await;
+        let result =
+            audit(&policies, &mut source, scope, services, replayer, &listener(console)).await;
         if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {
             self.check_is_one_group(policy).await?;
         }
@@ -220,9 +221,11 @@ impl Audit {
             && let LogSource::Folder(folder) = &source
             && Manifest::exists_in(Path::new(&self.source))
         {
-            folder.backup_states(Path::new(&self.source), &policies)?.warn_of_gaps(console);
+            folder
+                .backup_states(Path::new(&self.source), &policies)?
+                .warn_of_gaps(&listener(console));
         }
-        result
+        Ok(AuditReport::new(&policies, result?))
     }
 
     /// A load balancer before several groups mixes their logs, which proves nothing against any.
@@ -258,10 +261,15 @@ impl Audit {
                 let message = format!("a fresh instance cannot start at entry {}", self.from);
                 return Err(Failure::usage("audit-from", message));
             }
-            (Some(url), config) => FreshInstance::new(url, config.as_deref(), policies)?,
-            (None, Some(config)) => {
-                FreshInstance::of_replica(config, Path::new(&self.source), policies, console)?
+            (Some(url), config) => {
+                FreshInstance::new((url, parse_instance_url(url)?), config.as_deref(), policies)?
             }
+            (None, Some(config)) => FreshInstance::of_replica(
+                config,
+                Path::new(&self.source),
+                policies,
+                &listener(console),
+            )?,
         };
         Ok(Replayer::Instance(Box::new(upstream)))
     }

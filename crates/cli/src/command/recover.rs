@@ -1,12 +1,17 @@
 //! `quorate recover`: continues a chain from a backup, after more than f members are lost.
 
 use crate::{
-    Console, Exit, Failure, Program, audit,
-    backup::{Manifest, check_origin, failure as backup_failure, states::BackupStates},
-    files, first_version, overlay, policies,
+    Console, Exit, Failure, Program, files, first_version,
+    notices::listener,
+    policies,
     runtime::block_on,
     saved_member,
     setup::{LateMemberArguments, failure, print_tls_advice},
+};
+use quorate_audit::{
+    audit_folder,
+    backup::{Manifest, check_origin, failure as backup_failure, states::BackupStates},
+    overlay,
 };
 use quorate_config::{
     Config,
@@ -97,7 +102,12 @@ impl Recover {
         let recovery =
             Recovery::new(old, &source.chain, &source.last, state, &self.member, &self.secret)
                 .map_err(|it| failure(&it))?;
-        crate::backup::warn_of_other_settings(&self.from, &source.from, recovery.before(), console);
+        quorate_audit::backup::warn_of_other_settings(
+            &self.from,
+            &source.from,
+            recovery.before(),
+            &listener(console),
+        );
         let noted = ReplaySettings::read(&self.from)
             .map_err(|error| Failure::not_verified("backup-damaged", error))?;
         if let Some(hash) = noted.and_then(|noted| noted.secret) {
@@ -178,10 +188,16 @@ impl Recover {
         }
         let shared = old.policies().up_to(split.map_or(u64::MAX, |it| it.head.size - 1));
         let service = Some(old.file().service.as_str());
-        block_on(audit::audit_folder(&self.from, &shared, program.services(), service, console))??;
+        block_on(audit_folder(
+            &self.from,
+            &shared,
+            program.services(),
+            service,
+            &listener(console),
+        ))??;
         let unreadable = |error: BackupError| backup_failure(&error);
         let mut chain = old.policies().as_ref().clone();
-        policies::add_stored(
+        quorate_audit::files::add_stored_policies(
             &mut chain,
             &FileDisk::open(self.from.join("log")).map_err(|it| unreadable(it.into()))?,
         )?;
@@ -200,13 +216,13 @@ impl Recover {
         contents.check_reach(None).map_err(unreadable)?;
         let states = BackupStates::new(&self.from, contents, &old.file().service);
         let state = match &self.trust_state {
-            Some(path) => Some(states.trusted(path, &old, &from, console)?),
+            Some(path) => Some(states.trusted(path, &old, &from, &listener(console))?),
             None if self.replay || self.own.has_own_instance() => {
                 states.check_replayable("state that suits --replay or --service").map(|()| None)?
             }
             None => states.proven()?,
         };
-        states.warn_of_missing_versions(state.as_ref(), console);
+        states.warn_of_missing_versions(state.as_ref(), &listener(console));
         Ok((old, Source { from, chain, last, states, state }))
     }
 
@@ -228,7 +244,7 @@ impl Recover {
         {
             console.warning("tokens-repeat", warning);
         }
-        if let Some(warning) = crate::backup::hold::hold_warning(&self.from) {
+        if let Some(warning) = quorate_audit::backup::hold::hold_warning(&self.from) {
             console.warning(quorate_host::CHECKPOINT_HELD, warning);
         }
         let needed = states.needed_versions(state.as_ref());

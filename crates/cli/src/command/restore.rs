@@ -1,10 +1,12 @@
 //! `quorate restore`: creates a data folder from a backup.
 
 use crate::{
-    Console, Exit, Failure, Program, audit,
+    Console, Exit, Failure, Program, files, first_version, notices::listener, runtime::block_on,
+};
+use quorate_audit::{
+    audit_folder,
     backup::{Manifest, check_origin, failure, sequencer::SequencerManifest, states::BackupStates},
-    files, first_version, overlay,
-    runtime::block_on,
+    overlay,
 };
 use quorate_config::{Config, SequencerConfig};
 use quorate_ledger::Owner;
@@ -68,8 +70,8 @@ impl Restore {
         let changed = (configured != saved).then(|| {
             format!("`service` is {configured:?} in the configuration, and {saved:?} in the backup")
         });
-        block_on(audit::audit_folder(&self.backup, &shared, services, service, console))?
-            .map_err(|failure| failure.blame_setting(changed))?;
+        block_on(audit_folder(&self.backup, &shared, services, service, &listener(console)))?
+            .map_err(|error| Failure::from(error).blame_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
         let copied = self.write_data(&config, owner, console)?;
         files::give_to_owner(&data, &config.keys(), console)?;
@@ -103,14 +105,19 @@ impl Restore {
         owner: Owner,
         console: &Console,
     ) -> Result<backup::Copied, Failure> {
-        let failed = |error: backup::BackupError| failure(&error);
+        let failed = |error: backup::BackupError| Failure::from(failure(&error));
         let from =
             overlay::open_read_only(&self.backup, owner).map_err(|error| failed(error.into()))?;
         let contents = backup::Contents::read(&from, config.policies()).map_err(failed)?;
         if self.keep_votes {
             return backup::extend(config, &from).map_err(failed);
         }
-        crate::backup::warn_of_other_settings(&self.backup, &from, config, console);
+        quorate_audit::backup::warn_of_other_settings(
+            &self.backup,
+            &from,
+            config,
+            &listener(console),
+        );
         let states = BackupStates::new(&self.backup, contents, &config.file().service);
         if let Some(plan) = config.program().filter(|plan| plan.names_first_version())
             && let Ok(own) = first_version::hash(&plan.command, plan.files.as_deref())
@@ -125,9 +132,9 @@ impl Restore {
             .enforce(true, console)?;
         }
         let state = match &self.trust_state {
-            Some(path) => Some(states.trusted(path, config, &from, console)?),
+            Some(path) => Some(states.trusted(path, config, &from, &listener(console))?),
             None => {
-                states.warn_of_gaps(console);
+                states.warn_of_gaps(&listener(console));
                 None
             }
         };

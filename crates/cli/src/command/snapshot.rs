@@ -13,8 +13,9 @@
 //! `log` and `snapshots` have the layout of a data folder, so `quorate audit` can read a backup.
 //! A sequencer's backup has no `log/`, and its `versions/` has the program's kept files too.
 
-use crate::{
-    Console, Exit, Failure, Program, audit,
+use crate::{Console, Exit, Failure, Program, files, notices::listener, runtime::block_on};
+use quorate_audit::{
+    audit_folder,
     backup::{
         FORMAT, Manifest,
         capture::capture,
@@ -24,8 +25,6 @@ use crate::{
         sequencer::SequencerManifest,
         states::{BackupStates, StateReport},
     },
-    files,
-    runtime::block_on,
 };
 use quorate_config::{Config, SequencerConfig};
 use quorate_node::{
@@ -106,7 +105,7 @@ impl Snapshot {
             let copied = sequencer_backup::copy(config, dir).map_err(|error| failure(&error))?;
             warn_of_outside_paths(dir, console);
             files::write(&dir.join("policy.txt"), config.policy.text())?;
-            SequencerManifest::write(dir, config, &seal, copied)
+            Ok(SequencerManifest::write(dir, config, &seal, copied)?)
         })?;
         let report =
             BackupReport { backup: &self.backup, manifest: &manifest, audited: false, states: &[] };
@@ -142,7 +141,7 @@ impl Snapshot {
         program: &Program,
         console: &Console,
     ) -> Result<(Manifest, Vec<StateReport>), Failure> {
-        let (copied, contents) = capture(config, dir, console)?;
+        let (copied, contents) = capture(config, dir, &listener(console))?;
         let states = BackupStates::new(dir, contents, &config.file().service);
         if !self.no_audit {
             states.check_reach().map_err(|error| {
@@ -150,7 +149,7 @@ impl Snapshot {
                     .hint("back up another replica; --no-audit keeps this log all the same")
             })?;
         }
-        states.warn_of_gaps(console);
+        states.warn_of_gaps(&listener(console));
         ReplaySettings::back_up(config, dir);
         note_hold(&config.data(), &states_in(&config.data()), dir)?;
         warn_of_outside_paths(dir, console);
@@ -171,9 +170,15 @@ impl Snapshot {
         };
         if !self.no_audit {
             let (services, service) = (program.services(), Some(config.file().service.as_str()));
-            let audited =
-                block_on(audit::audit_folder(dir, config.policies(), services, service, console))?;
-            audited.map_err(|failure| failure.blame_setting(changed_settings(config)))?;
+            let audited = block_on(audit_folder(
+                dir,
+                config.policies(),
+                services,
+                service,
+                &listener(console),
+            ))?;
+            audited
+                .map_err(|error| Failure::from(error).blame_setting(changed_settings(config)))?;
         }
         manifest.write(dir)?;
         Ok((manifest, states.reports()))

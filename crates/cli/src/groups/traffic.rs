@@ -1,6 +1,7 @@
 //! Counts how a split would divide the recent requests in a replica's log.
 
-use crate::{Failure, members::printable, overlay};
+use crate::{Failure, members::printable};
+use quorate_audit::overlay;
 use quorate_config::{Config, joint::change::Split};
 use quorate_ledger::{Log, LogError};
 use quorate_proof::{GroupId, TenantRule};

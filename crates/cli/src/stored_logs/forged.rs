@@ -1,7 +1,7 @@
 //! Logs that are forged with more care than one edit takes.
 
 use super::Unpacked;
-use crate::audit::exchanges::ExchangeCheck;
+use quorate_audit::exchanges::ExchangeCheck;
 use quorate_config::Config;
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{Entry, signature_base, signature_params};

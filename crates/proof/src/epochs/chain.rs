@@ -252,7 +252,8 @@ impl PolicyChain {
         proof: EpochProof,
         check: &impl SignatureCheck,
     ) -> Result<(), PolicyChainError> {
-        let (epoch, certificate) = (self.epoch(), &proof.certificate);
+        let epoch = self.epoch();
+        let certificate = &proof.certificate;
         let own_signers =
             proof.is_recovery().then(|| proof.next.check(self.newest())).transpose()?;
         verify_stable(
@@ -271,10 +272,30 @@ impl PolicyChain {
             return Err(PolicyChainError::Link { epoch, reason });
         }
         let mut policies = proof.next.check(self.newest())?.into_iter().map(Arc::new);
-        let (policy, sibling) =
-            (policies.next().ok_or(PolicyChainError::Membership)?, policies.next());
+        let policy = policies.next().ok_or(PolicyChainError::Membership)?;
+        let sibling = policies.next();
         self.links.push(Link { proof: Arc::new(proof), policy, sibling }.into());
         Ok(())
+    }
+
+    /// Like [`Self::merge`], but ignores an unrelated tree. `half` is the group to follow at later
+    /// splits.
+    ///
+    /// # Errors
+    /// [`PolicyChainError::Fork`].
+    pub fn add_related(
+        &mut self,
+        other: Option<&super::PolicyTree>,
+        half: Option<crate::GroupId>,
+    ) -> Result<(), PolicyChainError> {
+        let group = half.filter(|half| half.is_within(self.group())).unwrap_or(self.group());
+        let Some(chain) = other.and_then(|tree| tree.overlapping(group).next()) else {
+            return Ok(());
+        };
+        match self.merge(chain) {
+            Err(PolicyChainError::Unrelated) => Ok(()),
+            merged => merged,
+        }
     }
 
     /// Adds the earlier and later epochs of a chain that shares a policy with this one. It stops
@@ -284,8 +305,8 @@ impl PolicyChain {
     /// [`PolicyChainError::Unrelated`] or [`PolicyChainError::Fork`]. A rival from before the
     /// policy that the user gave is ignored instead, or old keys could stop every client.
     pub fn merge(&mut self, other: &Self) -> Result<(), PolicyChainError> {
-        let (from, through) =
-            (self.first_epoch.max(other.first_epoch), self.epoch().min(other.epoch()));
+        let from = self.first_epoch.max(other.first_epoch);
+        let through = self.epoch().min(other.epoch());
         let is_shared =
             |epoch| self.at(epoch).map(Policy::text) == other.at(epoch).map(Policy::text);
         if from > through || !is_shared(from) {
@@ -305,7 +326,8 @@ impl PolicyChain {
         self.links.extend(later.take_while(|it| !it.proof.is_recovery()).cloned());
         if let Some(earlier) = other.position(self.first_epoch) {
             self.links.splice(..0, other.links.iter().take(earlier).cloned());
-            (self.first, self.first_epoch) = (other.first.clone(), other.first_epoch);
+            self.first = other.first.clone();
+            self.first_epoch = other.first_epoch;
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! Tracks a cluster that `dev --dir` created but that never became ready, for example because its
 //! program does not start. It holds no data, so a run with other options replaces it.
 
-use crate::{Failure, files, overlay};
+use crate::{Failure, files};
+use quorate_audit::overlay;
 use quorate_config::Config;
 use quorate_host::program::remove_written;
 use quorate_ledger::Log;

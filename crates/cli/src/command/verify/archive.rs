@@ -1,10 +1,8 @@
 //! `quorate verify --archive`: checks the files that `quorate archive` or a replica wrote.
 
 use super::{ENDED, PolicyFile, print_unverified};
-use crate::{
-    Console, Exit, Failure,
-    audit::{archive::ArchiveFiles, exchanges::ExchangeCheck, finding::Finding},
-};
+use crate::{Console, Exit, Failure};
+use quorate_audit::{archive::ArchiveFiles, exchanges::ExchangeCheck, finding::Finding};
 use quorate_ledger::archive::ArchivePart;
 use quorate_proof::{Entry, PolicyChain, RequestRules, Strict, leaf_hash, state_digest};
 use quorate_replica::{Signatures, entries::lacks_exchange, signatures::record_of};
@@ -26,7 +24,7 @@ pub(super) fn run(
 ) -> Result<Exit, Failure> {
     let mut chain = group.select_for_files(policy.read_chain()?, path, None)?;
     crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
-    let result = ArchiveFiles::find(path).and_then(|files| {
+    let result = ArchiveFiles::find(path).map_err(Failure::from).and_then(|files| {
         let files = files.ok_or_else(|| {
             let message = format!("{} contains no archive file", path.display());
             Failure::usage("audit-folder", message).hint("`quorate archive` writes them")

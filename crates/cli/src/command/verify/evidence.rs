@@ -8,7 +8,7 @@
 mod layer2;
 
 use super::{PolicyFile, print_unverified};
-use crate::{Console, Exit, Failure, files, policies};
+use crate::{Console, Exit, Failure, files};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;
 use quorate_crypto::{Domain, Verifier};
@@ -98,11 +98,8 @@ pub(super) fn run(
         let origin =
             config.as_ref().map(|it| it.policy().origin_text()).or(status["origin"].as_str());
         let mut chain = group.select_chain(chain, origin)?;
-        policies::add_related(
-            &mut chain,
-            config.as_ref().map(|it| it.pinned_chain().as_ref().clone()),
-            config.as_ref().and_then(|it| it.policy().group()),
-        )?;
+        let pinned = config.as_ref().map(|config| config.pinned_chain());
+        chain.add_related(pinned.as_deref(), config.as_ref().and_then(|it| it.policy().group()))?;
         check_all(&bytes, &chain, config.as_ref())
     })();
     for conviction in convicted.inspect_err(|failure| print_unverified(console, failure))? {

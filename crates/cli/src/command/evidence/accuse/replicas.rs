@@ -1,9 +1,7 @@
 //! Reads a batch from the replicas' log, and submits an accusation to them.
 
-use crate::{
-    Failure,
-    audit::{folder::DataFolder, source::LogSource},
-};
+use crate::Failure;
+use quorate_audit::{folder::DataFolder, source::LogSource};
 use quorate_client::{Authorities, Call, Client, Endpoint, Options};
 use quorate_proof::{Policy, content_digest, receipt::BatchProof};
 use quorate_rollup::{

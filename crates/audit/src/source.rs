@@ -1,17 +1,17 @@
 //! Reads an audited log from a gateway or a folder.
 
-use super::{
+use crate::{
+    Error,
     evidence::{Exchanges, SlotProof},
+    files::add_stored_policies,
     finding::{AuditError, AuditResult, Finding},
     folder::DataFolder,
 };
-use crate::{
-    Failure,
-    http::TIMEOUT_PER_MEBIBYTE,
-    policies::{add_related, add_stored},
-};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_client::{Authorities, Client, Endpoint, Options};
+use quorate_client::{
+    Authorities, Client, Endpoint, Options,
+    transport::{self, TIMEOUT_PER_MEBIBYTE},
+};
 use quorate_ledger::{TileKind, TilePath};
 use quorate_proof::{
     Checkpoint, GroupId, Policy, PolicyChain, PolicyTree, Strict, Witnessed, verify_checkpoint,
@@ -23,14 +23,17 @@ use serde::Deserialize;
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
-pub(crate) enum LogSource {
+/// Where the audited log lies.
+pub enum LogSource {
+    /// A gateway publishes it.
     Gateway(Box<GatewaySource>),
+    /// It is in a replica's data folder, or in a backup.
     Folder(Box<DataFolder>),
 }
 
 impl LogSource {
     /// Creates a source that reads from a gateway.
-    pub(crate) fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
+    pub fn gateway(endpoint: Endpoint, policy: &Policy, authorities: Authorities) -> Self {
         let answer_bytes_max = 128 << 20;
         let options = Options { answer_bytes_max, authorities, ..Options::default() };
         let client = Client::new(Arc::new(policy.clone()), vec![endpoint.clone()], options)
@@ -39,9 +42,9 @@ impl LogSource {
     }
 
     /// Adds the epochs that this source can prove.
-    pub(crate) async fn extended(&self, mut policies: PolicyChain) -> Result<PolicyChain, Failure> {
+    pub async fn extended(&self, mut policies: PolicyChain) -> Result<PolicyChain, Error> {
         match self {
-            Self::Folder(folder) => add_stored(&mut policies, &folder.disk)?,
+            Self::Folder(folder) => add_stored_policies(&mut policies, &folder.disk)?,
             Self::Gateway(gateway) => {
                 let page =
                     fetch_with_retries(&gateway.client, &gateway.endpoint, "policies").await?;
@@ -57,9 +60,8 @@ impl LogSource {
                     false => Default::default(),
                 };
                 let status: serde_json::Value = serde_json::from_slice(&page).unwrap_or_default();
-                add_related(
-                    &mut policies,
-                    served,
+                policies.add_related(
+                    served.as_ref(),
                     status["group"].as_str().and_then(GroupId::parse),
                 )?;
             }
@@ -68,7 +70,7 @@ impl LogSource {
     }
 
     /// Returns the newest certified head.
-    pub(super) async fn head(&mut self, policies: &PolicyChain) -> AuditResult<Witnessed> {
+    pub(crate) async fn head(&mut self, policies: &PolicyChain) -> AuditResult<Witnessed> {
         match self {
             Self::Gateway(gateway) => gateway.head(policies).await,
             Self::Folder(folder) => folder.head(policies),
@@ -76,7 +78,7 @@ impl LogSource {
     }
 
     /// Checks the source's newest snapshot, if it has one, and returns that snapshot's head.
-    pub(super) fn snapshot_head(&mut self, policies: &PolicyChain) -> AuditResult<Option<Head>> {
+    pub(crate) fn snapshot_head(&mut self, policies: &PolicyChain) -> AuditResult<Option<Head>> {
         match self {
             Self::Gateway(_) => Ok(None),
             Self::Folder(folder) => folder.snapshot_head(policies),
@@ -84,7 +86,7 @@ impl LogSource {
     }
 
     /// Returns the service's name, if the source knows it.
-    pub(super) async fn service(&mut self) -> Option<String> {
+    pub(crate) async fn service(&mut self) -> Option<String> {
         match self {
             Self::Gateway(gateway) => {
                 let page = gateway.client.fetch(&gateway.endpoint, "status").await.ok()?;
@@ -96,13 +98,13 @@ impl LogSource {
     }
 
     /// Returns the first `width` entries of bundle `n`.
-    pub(super) async fn entries(&mut self, n: u64, width: u64) -> AuditResult<Vec<String>> {
+    pub(crate) async fn entries(&mut self, n: u64, width: u64) -> AuditResult<Vec<String>> {
         let bytes = self.tile(TileKind::Entries, n, width).await?;
         split_bundle(&bytes, n * 256, width)
     }
 
     /// Returns the first `width` hashes or entries of a tile, as bytes.
-    pub(super) async fn tile(
+    pub(crate) async fn tile(
         &mut self,
         kind: TileKind,
         n: u64,
@@ -120,7 +122,7 @@ impl LogSource {
     }
 
     /// Returns the wanted exchanges of a range of entries.
-    pub(super) async fn exchanges(
+    pub(crate) async fn exchanges(
         &mut self,
         indices: Range<u64>,
         wanted: &[bool],
@@ -135,15 +137,15 @@ impl LogSource {
     ///
     /// # Errors
     /// `exchange-restricted` if the gateway does not publish exchanges.
-    pub(crate) async fn exchange(&mut self, index: u64) -> Result<Option<Exchange>, Failure> {
+    pub async fn exchange(&mut self, index: u64) -> Result<Option<Exchange>, Error> {
         match self.exchanges(index..index + 1, &[true]).await.map_err(AuditError::failure)? {
-            Exchanges::Withheld(reason) => Err(Failure::failed("exchange-restricted", reason)),
+            Exchanges::Withheld(reason) => Err(Error::failed("exchange-restricted", reason)),
             available => Ok(available.get(0)),
         }
     }
 
     /// Returns the first entry whose exchange is kept, as far as is known so far.
-    pub(super) fn pruned(&self) -> u64 {
+    pub(crate) fn pruned(&self) -> u64 {
         match self {
             Self::Gateway(gateway) => gateway.pruned,
             Self::Folder(folder) => folder.pruned(),
@@ -151,7 +153,7 @@ impl LogSource {
     }
 
     /// Returns the proof for the slot that ends with entry `last`.
-    pub(super) async fn proof(
+    pub(crate) async fn proof(
         &mut self,
         policies: &PolicyChain,
         last: u64,
@@ -167,7 +169,7 @@ impl LogSource {
 
     /// Returns the digest of the engine's state after the slot that ends with entry `last`, or
     /// `None` if the engine has no state.
-    pub(super) async fn engine_digest(&mut self, last: u64) -> AuditResult<Option<Digest>> {
+    pub(crate) async fn engine_digest(&mut self, last: u64) -> AuditResult<Option<Digest>> {
         match self {
             Self::Gateway(gateway) => gateway.engine_digest(last).await,
             Self::Folder(folder) => folder.engine_digest(last),
@@ -175,7 +177,7 @@ impl LogSource {
     }
 
     /// Returns remarks about the source for the report.
-    pub(super) fn notes(&self) -> Vec<String> {
+    pub(crate) fn notes(&self) -> Vec<String> {
         match self {
             Self::Gateway(_) => Vec::new(),
             Self::Folder(folder) => folder.notes(),
@@ -190,7 +192,7 @@ struct EngineJson {
 }
 
 /// The log that a gateway publishes.
-pub(crate) struct GatewaySource {
+pub struct GatewaySource {
     client: Client,
     endpoint: Endpoint,
     withheld: Option<String>,
@@ -204,10 +206,10 @@ impl GatewaySource {
         if matches!(published, Err(AuditError::Finding(_))) && self.is_sequencer().await {
             let message = format!("{} is a sequencer, which publishes no log", self.endpoint);
             let hint = "audit a replica's gateway, or the sequencer's data folder";
-            return Err(Failure::usage("audit-folder", message).hint(hint).into());
+            return Err(Error::usage("audit-folder", message).hint(hint).into());
         }
         if matches!(published, Err(AuditError::Finding(_))) && self.is_unused().await {
-            return Err(super::finding::nothing_certified().into());
+            return Err(crate::finding::nothing_certified().into());
         }
         let bytes = published?;
         let invalid = |code: &'static str, reason: &dyn std::fmt::Display| {
@@ -241,7 +243,7 @@ impl GatewaySource {
                 let reason = format!("it is certified, but the gateway does not serve {path}");
                 Err(Finding::at(index, "audit-withheld", reason).into())
             }
-            _ => Err(crate::http::unexpected(&self.endpoint, &response).into()),
+            _ => Err(unexpected_response(&self.endpoint, &response).into()),
         }
     }
 
@@ -255,7 +257,7 @@ impl GatewaySource {
         let page = serde_json::from_slice::<EngineJson>(&response.body).ok();
         let bytes = page.and_then(|page| STANDARD.decode(page.engine).ok());
         let digest = bytes.and_then(|bytes| bytes.try_into().ok()).map(Digest);
-        let unexpected = || crate::http::unexpected(&self.endpoint, &response);
+        let unexpected = || unexpected_response(&self.endpoint, &response);
         Ok(Some(digest.ok_or_else(unexpected)?))
     }
 
@@ -276,7 +278,7 @@ impl GatewaySource {
         }
         while let Some(finished) = fetches.join_next().await {
             let (position, index, result) = finished.map_err(|error| {
-                Failure::failed("runtime", format!("a request's task failed: {error}"))
+                Error::failed("runtime", format!("a request's task failed: {error}"))
             })?;
             let response = result?;
             match response.status {
@@ -296,7 +298,7 @@ impl GatewaySource {
                     let reason = "it is certified, but the gateway does not serve its exchange";
                     return Err(Finding::at(index, "audit-withheld", reason).into());
                 }
-                _ => return Err(crate::http::unexpected(&self.endpoint, &response).into()),
+                _ => return Err(unexpected_response(&self.endpoint, &response).into()),
             }
             let exchange = parse_exchange(&response.body).ok_or_else(|| {
                 Finding::at(index, "audit-exchange", "the gateway's response is not an exchange")
@@ -314,7 +316,7 @@ async fn fetch_with_retries(
     client: &Client,
     endpoint: &Endpoint,
     path: &str,
-) -> Result<quorate_proof::ReceivedResponse, Failure> {
+) -> Result<quorate_proof::ReceivedResponse, Error> {
     let mut retries = 0;
     loop {
         let result = client.fetch(endpoint, path).await;
@@ -327,9 +329,8 @@ async fn fetch_with_retries(
             retries += 1;
             continue;
         }
-        return result.map_err(|error| {
-            Failure::failed(error.code(), format!("{endpoint}: {path}: {error}"))
-        });
+        return result
+            .map_err(|error| Error::failed(error.code(), format!("{endpoint}: {path}: {error}")));
     }
 }
 
@@ -417,6 +418,11 @@ fn parse_exchange(json: &[u8]) -> Option<Exchange> {
     })
 }
 
+fn unexpected_response(endpoint: &Endpoint, response: &quorate_proof::ReceivedResponse) -> Error {
+    let (code, message) = transport::describe_unexpected(endpoint, response);
+    Error::failed(code, message)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -428,8 +434,7 @@ mod tests {
         for (malformed, width, index) in
             [(&b"\0\x02ab"[..], 2, 257), (b"\0\x02a", 1, 256), (b"\0\x01ab", 1, 257)]
         {
-            let Err(crate::audit::finding::AuditError::Finding(finding)) = split(malformed, width)
-            else {
+            let Err(crate::finding::AuditError::Finding(finding)) = split(malformed, width) else {
                 panic!("{malformed:?}")
             };
             assert_eq!(finding.index.map(|index| index.0), Some(index));

@@ -4,7 +4,7 @@
 mod tests;
 
 use super::{NEW_BACKUP_HINT, failure};
-use crate::{Console, Failure, overlay};
+use crate::{Error, Listener, overlay};
 use quorate_config::{Config, is_external};
 use quorate_host::{
     DEPLOY_MISSING,
@@ -18,15 +18,17 @@ use serde::Serialize;
 use std::{fmt, path::Path};
 
 /// A backup's log, with the states beside it.
-pub(crate) struct BackupStates {
-    pub(crate) contents: Contents,
-    pub(crate) store: KeptStates,
+pub struct BackupStates {
+    /// What its log and its snapshot offer.
+    pub contents: Contents,
+    /// Its states and versions.
+    pub store: KeptStates,
     has_instance: bool,
 }
 
 /// What a command prints about a state.
 #[derive(Serialize)]
-pub(crate) struct StateReport {
+pub struct StateReport {
     /// The state replaces everything before this entry.
     entry: u64,
     digest: String,
@@ -47,7 +49,8 @@ impl fmt::Display for StateReport {
 }
 
 impl BackupStates {
-    pub(crate) fn new(dir: &Path, contents: Contents, service: &str) -> Self {
+    /// Opens the states of the backup in `dir`.
+    pub fn new(dir: &Path, contents: Contents, service: &str) -> Self {
         Self { contents, store: states_in(dir), has_instance: is_external(service) }
     }
 
@@ -55,22 +58,24 @@ impl BackupStates {
         self.store.signatures(state).verify(state, &self.contents.policy)
     }
 
-    pub(crate) fn report(&self, state: &PackedState) -> StateReport {
+    /// Describes a state, with the members whose signatures on it are valid.
+    pub fn report(&self, state: &PackedState) -> StateReport {
         let signers = self.signers(state).into_iter().flatten().map(|signer| signer.0).collect();
         StateReport { entry: state.next.0, digest: state.digest.to_string(), signers }
     }
 
-    pub(crate) fn reports(&self) -> Vec<StateReport> {
+    /// Describes all states.
+    pub fn reports(&self) -> Vec<StateReport> {
         self.store.offered().iter().map(|state| self.report(state)).collect()
     }
 
     /// Checks that the last head can be reached, if need be from a state without signatures.
-    pub(crate) fn check_reach(&self) -> Result<(), BackupError> {
+    pub fn check_reach(&self) -> Result<(), BackupError> {
         self.contents.check_reach(self.has_instance.then_some(&self.store.offered()))
     }
 
     /// Returns the newest signed state, or `None` if a recovery can do without a state.
-    pub(crate) fn proven(&self) -> Result<Option<StateFile>, Failure> {
+    pub fn proven(&self) -> Result<Option<StateFile>, Error> {
         self.check_reach().map_err(|error| failure(&error))?;
         let is_usable = |state: &PackedState| {
             self.contents.continues(state.next.0) && self.signers(state).is_some()
@@ -92,11 +97,11 @@ impl BackupStates {
             Ok(_) => format!("{} is not the state that the members signed", path.display()),
             Err(error) => error.to_string(),
         };
-        Err(Failure::not_verified("backup-damaged", reason).hint("use another member's backup"))
+        Err(Error::not_verified("backup-damaged", reason).hint("use another member's backup"))
     }
 
     /// Checks that an instance needs no state. `missing` says which one it lacks.
-    pub(crate) fn check_replayable(&self, missing: &'static str) -> Result<(), Failure> {
+    pub fn check_replayable(&self, missing: &'static str) -> Result<(), Error> {
         if self.has_instance && !self.contents.is_whole() {
             return Err(failure(&BackupError::LacksState {
                 from: self.contents.complete_from,
@@ -107,18 +112,15 @@ impl BackupStates {
     }
 
     /// Reads the state for which an operator vouches.
-    pub(crate) fn trusted(
+    pub fn trusted(
         &self,
         path: &Path,
         config: &Config,
         from: &Folders<overlay::Overlay>,
-        console: &Console,
-    ) -> Result<StateFile, Failure> {
+        listener: &Listener,
+    ) -> Result<StateFile, Error> {
         if config.program().is_none() {
-            return Err(Failure::usage(
-                "arguments",
-                "--trust-state needs a replica with a program",
-            ));
+            return Err(Error::usage("arguments", "--trust-state needs a replica with a program"));
         }
         let file = read_named(path)?;
         // Layer 2 gives a state the time of a record, which no entry shows.
@@ -133,11 +135,11 @@ impl BackupStates {
             "no signature is checked; make sure that other members have state-{next}-{digest} \
              too, or that you trust its source"
         );
-        console.warning("state-unsigned", &advice);
+        listener.warning("state-unsigned", &advice);
         Ok(file)
     }
 
-    fn check_fit(&self, file: &StateFile, logged_time: Option<UnixMillis>) -> Result<(), Failure> {
+    fn check_fit(&self, file: &StateFile, logged_time: Option<UnixMillis>) -> Result<(), Error> {
         let (next, Contents { complete_from, size, .. }) = (file.state.next, &self.contents);
         let reason = if !self.contents.continues(next.0) {
             format!("the backup needs one from entry {complete_from} to {size}")
@@ -146,27 +148,27 @@ impl BackupStates {
         } else {
             return Ok(());
         };
-        Err(Failure::usage(
+        Err(Error::usage(
             "backup-lacks-state",
             format!("the state is that before entry {next}, but {reason}"),
         ))
     }
 
     /// Warns of everything that a recovery from this backup would lack.
-    pub(crate) fn warn_of_gaps(&self, console: &Console) {
+    pub fn warn_of_gaps(&self, listener: &Listener) {
         match self.proven() {
-            Ok(state) => self.warn_of_missing_versions(state.as_ref(), console),
-            Err(Failure { code, message, .. }) => {
+            Ok(state) => self.warn_of_missing_versions(state.as_ref(), listener),
+            Err(Error { code, message, .. }) => {
                 let warning = format!(
                     "this backup alone cannot serve a recovery: {message}; {NEW_BACKUP_HINT}"
                 );
-                console.warning(&code, &warning);
+                listener.warning(&code, &warning);
             }
         }
     }
 
     /// Returns the versions that a recovery runs, apart from the first one of a whole replay.
-    pub(crate) fn needed_versions(&self, state: Option<&StateFile>) -> Vec<Digest> {
+    pub fn needed_versions(&self, state: Option<&StateFile>) -> Vec<Digest> {
         let start = state.map_or(Index(0), |file| file.state.next);
         let later = self.contents.deployed.iter().filter(|(entry, _)| *entry >= start);
         state
@@ -176,34 +178,35 @@ impl BackupStates {
             .collect()
     }
 
-    pub(crate) fn warn_of_missing_versions(&self, state: Option<&StateFile>, console: &Console) {
+    /// Names what the backup lacks to continue from a state, or else from the first version.
+    pub fn warn_of_missing_versions(&self, state: Option<&StateFile>, listener: &Listener) {
         let first = if state.is_none() { self.store.versions().stored_first() } else { None };
         for version in self.needed_versions(state).into_iter().chain(first) {
             for (option, hash) in self.store.versions().missing_inputs(&version) {
                 let warning =
                     format!("the backup lacks {hash}; `quorate deploy {option}` can supply it");
-                console.warning(DEPLOY_MISSING, &warning);
+                listener.warning(DEPLOY_MISSING, &warning);
             }
             if !self.store.versions().contains(&version) {
                 let warning = format!(
                     "the backup lacks the version {version}; `quorate deploy` can supply it"
                 );
-                console.warning(DEPLOY_MISSING, &warning);
+                listener.warning(DEPLOY_MISSING, &warning);
             }
         }
     }
 }
 
 /// Reads a state. If its name has a hash, its bytes must match that.
-fn read_named(path: &Path) -> Result<StateFile, Failure> {
-    let file = StateFile::read(path).map_err(|error| Failure::usage(error.code(), error))?;
+fn read_named(path: &Path) -> Result<StateFile, Error> {
+    let file = StateFile::read(path).map_err(|error| Error::usage(error.code(), error))?;
     let (name, digest) =
         (path.file_name().unwrap_or_default().to_string_lossy(), file.state.digest.to_string());
     let mut words = name.split(|character: char| !character.is_ascii_hexdigit());
     if words.any(|word| word.len() == digest.len() && !word.eq_ignore_ascii_case(&digest)) {
         let reason = format!("{} was changed: its hash is {digest}", path.display());
         return Err(
-            Failure::not_verified("backup-damaged", reason).hint("use another member's state")
+            Error::not_verified("backup-damaged", reason).hint("use another member's state")
         );
     }
     Ok(file)

@@ -1,15 +1,13 @@
 //! Reads a replica's data folder for an audit.
 
-use super::{
-    evidence::{Exchanges, SlotProof, witnessed},
-    finding::{AuditError, AuditResult, Finding},
-    sequencer::config_near,
-};
 use crate::{
-    Failure,
+    Error,
     backup::states::BackupStates,
+    evidence::{Exchanges, SlotProof, witnessed},
     files::{NO_LOG_HINT, read_text},
+    finding::{AuditError, AuditResult, Finding},
     overlay::Overlay,
+    sequencer::config_near,
 };
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
@@ -29,8 +27,8 @@ use std::{
 const OPEN_ATTEMPTS: u32 = 3;
 
 /// A folder's log and newest snapshot. The folder is never modified.
-pub(crate) struct DataFolder {
-    pub(super) disk: FileDisk,
+pub struct DataFolder {
+    pub(crate) disk: FileDisk,
     reader: LogReader<Overlay>,
     /// The snapshots, if the folder has any.
     snapshots: Option<Snapshots<Overlay>>,
@@ -40,9 +38,9 @@ pub(crate) struct DataFolder {
     snapshot: Option<Slot>,
     checked_early: Option<AuditResult<Option<Head>>>,
     /// The service, if the folder is a backup or is next to its replica's configuration.
-    pub(crate) service: Option<String>,
+    pub service: Option<String>,
     /// The number of certified entries, according to a backup's manifest.
-    pub(crate) listed_size: Option<u64>,
+    pub listed_size: Option<u64>,
 }
 
 /// Reads `service` from the configuration next to this log's data folder. Without it, the audit
@@ -56,17 +54,17 @@ fn configured_service(log: &Path) -> Option<String> {
 
 impl DataFolder {
     /// Opens `DIR/log`, or `DIR/data/log` of a replica's folder.
-    pub(crate) fn open(dir: PathBuf, policy: &Policy) -> AuditResult<Self> {
+    pub fn open(dir: PathBuf, policy: &Policy) -> AuditResult<Self> {
         let log = [dir.join("log"), dir.join("data/log"), dir.clone()];
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
             let message = format!("{} is not a replica's data folder", dir.display());
-            Failure::usage("audit-folder", message).hint(match config_near(&dir).is_some() {
+            Error::usage("audit-folder", message).hint(match config_near(&dir).is_some() {
                 true => NO_LOG_HINT,
                 false => "name the folder that holds `log`, such as cluster/r0/data",
             })
         })?;
-        let unreadable = |error| Failure::failed("file", error);
+        let unreadable = |error| Error::failed("file", error);
         let disk = FileDisk::open(log).map_err(unreadable)?;
         let overlay = Overlay::new(disk.clone()).map_err(unreadable)?;
         // The files name the number of their folder, which no policy tells.
@@ -95,11 +93,7 @@ impl DataFolder {
     }
 
     /// Reads what this folder, which is the backup `dir`, offers to a recovery.
-    pub(crate) fn backup_states(
-        &self,
-        dir: &Path,
-        policies: &PolicyChain,
-    ) -> Result<BackupStates, Failure> {
+    pub fn backup_states(&self, dir: &Path, policies: &PolicyChain) -> Result<BackupStates, Error> {
         let service = self.service.as_deref().unwrap_or_default();
         let read =
             || Contents::read(&crate::overlay::open_read_only(dir, self.reader.owner())?, policies);
@@ -108,18 +102,18 @@ impl DataFolder {
     }
 
     /// Returns the time of the first entry, which the audit verifies later.
-    pub(super) fn genesis_time(&self) -> Result<UnixMillis, Failure> {
+    pub(crate) fn genesis_time(&self) -> Result<UnixMillis, Error> {
         let text = self.reader.entry(Index(0)).map_err(|error| log_error(error).failure())?;
         let entry = Entry::parse(&text.unwrap_or_default());
         Ok(entry.map_err(|error| Finding::at(0, error.code(), "it is not an entry"))?.time)
     }
 
     /// Returns the newest certified head.
-    pub(super) fn head(&mut self, policies: &PolicyChain) -> AuditResult<Witnessed> {
+    pub(crate) fn head(&mut self, policies: &PolicyChain) -> AuditResult<Witnessed> {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
             if self.reader.size() <= 1 {
-                return Err(super::finding::nothing_certified().into());
+                return Err(crate::finding::nothing_certified().into());
             }
             return Err(Finding::new("audit-head", "the folder holds no certified head").into());
         };
@@ -142,12 +136,12 @@ impl DataFolder {
     }
 
     /// Checks the snapshot before any slow step, because a running replica replaces it.
-    pub(crate) fn check_snapshot_early(&mut self, policies: &PolicyChain) {
+    pub fn check_snapshot_early(&mut self, policies: &PolicyChain) {
         self.checked_early = Some(self.snapshot_head(policies));
     }
 
     /// Checks the newest snapshot's state against its certificate, and returns its head.
-    pub(super) fn snapshot_head(&mut self, policies: &PolicyChain) -> AuditResult<Option<Head>> {
+    pub(crate) fn snapshot_head(&mut self, policies: &PolicyChain) -> AuditResult<Option<Head>> {
         if let Some(checked) = self.checked_early.take() {
             return checked;
         }
@@ -180,7 +174,7 @@ impl DataFolder {
 
     /// Returns the first `width` hashes or entries of a tile. Hashes come straight from the files,
     /// because opening the log rebuilds them, which would hide damage.
-    pub(super) fn tile(&self, kind: TileKind, n: u64, width: u16) -> AuditResult<Vec<u8>> {
+    pub(crate) fn tile(&self, kind: TileKind, n: u64, width: u16) -> AuditResult<Vec<u8>> {
         let first = n.saturating_mul(256);
         match kind {
             TileKind::Entries => {
@@ -193,7 +187,7 @@ impl DataFolder {
                 match self.disk.read(&file, first.saturating_mul(32), &mut hashes) {
                     Ok(read) => hashes.truncate(read),
                     Err(quorate_ledger::DiskError::Missing { .. }) => hashes.clear(),
-                    Err(error) => return Err(Failure::failed(error.code(), error).into()),
+                    Err(error) => return Err(Error::failed(error.code(), error).into()),
                 }
                 Ok(hashes)
             }
@@ -201,17 +195,17 @@ impl DataFolder {
     }
 
     /// Returns the size of the newest head, which the audit verifies later.
-    pub(super) fn certified_size(&self) -> Option<u64> {
+    pub(crate) fn certified_size(&self) -> Option<u64> {
         Some(self.reader.newest_certificate().ok()??.head.size)
     }
 
     /// Returns the first entry whose exchange is kept.
-    pub(super) fn pruned(&self) -> u64 {
+    pub(crate) fn pruned(&self) -> u64 {
         self.reader.pruned_below()
     }
 
     /// Reads the wanted exchanges of a range of entries.
-    pub(super) fn exchanges(
+    pub(crate) fn exchanges(
         &mut self,
         indices: Range<u64>,
         wanted: &[bool],
@@ -257,13 +251,13 @@ impl DataFolder {
     }
 
     /// Returns the digest of the engine's state after the slot that ends with entry `last`.
-    pub(super) fn engine_digest(&mut self, last: u64) -> AuditResult<Option<Digest>> {
+    pub(crate) fn engine_digest(&mut self, last: u64) -> AuditResult<Option<Digest>> {
         let item = self.read(|reader| reader.item(Index(last)))?;
         Ok(item.and_then(|item| item.opening).map(|opening| opening.engine))
     }
 
     /// Returns the certified head that covers the slot that ends with entry `last`.
-    pub(super) fn proof(&mut self, policies: &PolicyChain, last: u64) -> AuditResult<SlotProof> {
+    pub(crate) fn proof(&mut self, policies: &PolicyChain, last: u64) -> AuditResult<SlotProof> {
         let certificate = self.read(|reader| reader.certificate_covering(Index(last)))?;
         let certificate = certificate
             .ok_or_else(|| Finding::at(last, "audit-head", "no certified head covers it"))?;
@@ -272,7 +266,7 @@ impl DataFolder {
     }
 
     /// Returns remarks about the folder for the report.
-    pub(super) fn notes(&self) -> Vec<String> {
+    pub(crate) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(slot) = self.snapshot {
             notes.push(format!("the snapshot of slot {slot} has the state that was certified"));
@@ -298,7 +292,7 @@ fn open_snapshots(log: &Path, owner: Owner) -> AuditResult<Option<Snapshots<Over
     else {
         return Ok(None);
     };
-    let unreadable = |error| Failure::failed("file", error);
+    let unreadable = |error| Error::failed("file", error);
     let disk = FileDisk::open(dir).map_err(unreadable)?;
     Ok(Some(Snapshots::new(Overlay::new(disk).map_err(unreadable)?, owner)))
 }
@@ -306,7 +300,7 @@ fn open_snapshots(log: &Path, owner: Owner) -> AuditResult<Option<Snapshots<Over
 fn snapshot_error(error: SnapshotError) -> AuditError {
     match &error {
         SnapshotError::Disk(_) | SnapshotError::FsyncFailed { .. } | SnapshotError::TooLarge => {
-            Failure::failed(error.code(), &error).into()
+            Error::failed(error.code(), &error).into()
         }
         _ => Finding::new(error.code(), &error).into(),
     }
@@ -334,7 +328,7 @@ fn log_error(error: LogError) -> AuditError {
         LogError::Version { .. } | LogError::Foreign { .. } => {
             Finding::new(error.code(), &error).into()
         }
-        _ => Failure::failed(error.code(), &error).into(),
+        _ => Error::failed(error.code(), &error).into(),
     }
 }
 
@@ -351,55 +345,5 @@ mod tests {
         let configuration = "service = \"program\"\n[copy]\nrun = \"flask run\"\n";
         std::fs::write(home.path().join("quorate.toml"), configuration).unwrap();
         assert_eq!(configured_service(&log).as_deref(), Some("program"));
-    }
-
-    const POLICY: &str = "cluster/policy.txt";
-
-    /// Opens a folder with 907 entries, lets `change` alter its log, and only then audits it.
-    async fn audit_after(change: impl FnOnce(&Path, Log<FileDisk>)) -> AuditResult<String> {
-        let home = crate::stored_logs::Unpacked::new("stored/format-2/cluster.tar.xz");
-        let (dir, policies) = (home.path("cluster/r0/data"), home.policies(POLICY));
-        let folder = DataFolder::open(dir.clone(), policies.first()).unwrap();
-        let log = Log::open(FileDisk::open(dir.join("log")).unwrap(), folder.reader.owner());
-        change(&dir.join("log"), log.unwrap().log);
-        let mut source = crate::audit::source::LogSource::Folder(Box::new(folder));
-        let console = crate::Console::new(crate::console::OutputFormat::Json);
-        let (services, replayer) =
-            (Default::default(), crate::audit::walk::Replayer::Service(None));
-        let scope = Default::default();
-        let report =
-            crate::audit::audit(&policies, &mut source, scope, &services, replayer, &console);
-        Ok(report.await?.text())
-    }
-
-    fn prune_most(log: &mut Log<FileDisk>) -> u64 {
-        let size = log.reader().certificate_covering(Index(800)).unwrap().unwrap().head.size;
-        log.put_seal(quorate_ledger::Seal { size, signatures: Digest::ZERO }).unwrap();
-        log.sync().unwrap();
-        assert_eq!(log.prune_point().prune(size).unwrap(), size);
-        let reclaimer = log.reclaimer();
-        while reclaimer.free().unwrap() {}
-        size
-    }
-
-    #[tokio::test]
-    async fn pruning_during_an_audit_is_no_damage() {
-        let mut pruned = 0;
-        let text = audit_after(|_, mut log| pruned = prune_most(&mut log)).await.unwrap();
-        assert!(text.contains(&format!("before entry {pruned} were pruned")), "{text}");
-    }
-
-    #[tokio::test]
-    async fn a_damaged_certificate_that_pruning_has_kept_is_a_finding() {
-        let damage = |dir: &Path, mut log| {
-            prune_most(&mut log);
-            let path = dir.join("log-certificates");
-            let mut bytes = std::fs::read(&path).unwrap();
-            let position = bytes.len() - 2_000;
-            bytes[position] ^= 1;
-            std::fs::write(path, bytes).unwrap();
-        };
-        let Err(AuditError::Finding(finding)) = audit_after(damage).await else { panic!() };
-        assert_eq!(finding.code, "corrupt-log");
     }
 }

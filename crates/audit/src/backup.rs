@@ -3,12 +3,12 @@
 //! A replica's manifest is not signed. It quickly detects, file by file, what was damaged or lost.
 //! Deliberate changes are detected by the audit of the log and the snapshot.
 
-pub(crate) mod capture;
-pub(crate) mod hold;
-pub(crate) mod sequencer;
-pub(crate) mod states;
+pub mod capture;
+pub mod hold;
+pub mod sequencer;
+pub mod states;
 
-use crate::{Console, Failure, overlay::Overlay};
+use crate::{Error, Listener, overlay::Overlay};
 use quorate_config::Config;
 use quorate_ledger::Log;
 use quorate_node::{
@@ -26,7 +26,7 @@ use std::{
 };
 
 /// The format of a replica's backup.
-pub(crate) const FORMAT: &str = "quorate-backup/1";
+pub const FORMAT: &str = "quorate-backup/1";
 
 pub(crate) const MANIFEST_NAME: &str = "manifest.json";
 
@@ -65,35 +65,35 @@ impl BackupKind {
 /// The contents of a replica's `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     /// [`FORMAT`].
-    pub(crate) format: String,
+    pub format: String,
     /// The origin of the chain.
-    pub(crate) origin: String,
+    pub origin: String,
     /// The replica whose data was backed up.
-    pub(crate) replica: u16,
+    pub replica: u16,
     /// The service that executes the requests.
-    pub(crate) service: String,
+    pub service: String,
     /// The number of entries. All of them are certified.
-    pub(crate) size: u64,
+    pub size: u64,
     /// The certified Merkle root of the entries.
-    pub(crate) root: String,
+    pub root: String,
     /// The slot of the last entry.
-    pub(crate) slot: u64,
+    pub slot: u64,
     /// That slot's agreed time, in Unix milliseconds.
-    pub(crate) time: u64,
+    pub time: u64,
     /// The slot of the snapshot, if there is one.
-    pub(crate) snapshot: Option<u64>,
+    pub snapshot: Option<u64>,
     /// The version of Quorate that wrote the backup.
-    pub(crate) version: String,
+    pub version: String,
     /// All other files, sorted by path.
-    pub(crate) files: Vec<ManifestFile>,
+    pub files: Vec<ManifestFile>,
 }
 
 /// A file that the manifest lists.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ManifestFile {
+pub struct ManifestFile {
     /// The path within the backup, with `/` as the separator.
     path: String,
     bytes: u64,
@@ -114,45 +114,45 @@ impl fmt::Display for Manifest {
 
 impl Manifest {
     /// Returns whether a folder has a manifest, and is therefore a backup.
-    pub(crate) fn exists_in(dir: &Path) -> bool {
+    pub fn exists_in(dir: &Path) -> bool {
         dir.join(MANIFEST_NAME).is_file()
     }
 
     /// Writes the manifest durably. It must be the backup's last file.
-    pub(crate) fn write(&self, dir: &Path) -> Result<(), Failure> {
+    pub fn write(&self, dir: &Path) -> Result<(), Error> {
         write_manifest(dir, self)
     }
 
     /// Reads the manifest, and checks every file of the backup against it.
-    pub(crate) fn read_and_check(dir: &Path) -> Result<Self, Failure> {
+    pub fn read_and_check(dir: &Path) -> Result<Self, Error> {
         let manifest = read_manifest::<Self>(dir, BackupKind::Replica)?;
         check_files(&manifest.files, &list_files(dir)?).map(|()| manifest)
     }
 }
 
-fn write_manifest(dir: &Path, manifest: &impl Serialize) -> Result<(), Failure> {
+fn write_manifest(dir: &Path, manifest: &impl Serialize) -> Result<(), Error> {
     let path = dir.join(MANIFEST_NAME);
-    let failed = |error: io::Error| Failure::file(&path, &error);
+    let failed = |error: io::Error| Error::file(&path, &error);
     let mut text = serde_json::to_string_pretty(manifest).map_err(|e| failed(e.into()))?;
     text.push('\n');
     quorate_system::files::write(&path, text).map_err(failed)
 }
 
 /// Reads a manifest, which must be of this kind.
-fn read_manifest<T: DeserializeOwned>(dir: &Path, kind: BackupKind) -> Result<T, Failure> {
+fn read_manifest<T: DeserializeOwned>(dir: &Path, kind: BackupKind) -> Result<T, Error> {
     let path = dir.join(MANIFEST_NAME);
     let bytes = fs::File::open(&path)
-        .and_then(|file| crate::files::read_limited(file, MANIFEST_BYTES_MAX))
+        .and_then(|file| quorate_system::files::read_limited(file, MANIFEST_BYTES_MAX))
         .map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Failure::usage(
+            io::ErrorKind::NotFound => Error::usage(
                 "backup-format",
                 format_args!("{} is not a backup: it has no {MANIFEST_NAME}", dir.display()),
             )
             .hint("`quorate snapshot` creates one"),
-            _ => Failure::file(&path, &error),
+            _ => Error::file(&path, &error),
         })?;
     let value: serde_json::Value = serde_json::from_slice(&bytes).map_err(|error| {
-        Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME} is not JSON: {error}"))
+        Error::not_verified("backup-damaged", format!("{MANIFEST_NAME} is not JSON: {error}"))
     })?;
     let format = value.get("format").and_then(serde_json::Value::as_str);
     let kinds = [BackupKind::Replica, BackupKind::Sequencer];
@@ -160,22 +160,21 @@ fn read_manifest<T: DeserializeOwned>(dir: &Path, kind: BackupKind) -> Result<T,
         Some(found) if found == kind => {}
         Some(found) => {
             let message = format!("the backup is a {}'s, not a {}'s", found.name(), kind.name());
-            return Err(Failure::usage("backup-other-member", message));
+            return Err(Error::usage("backup-other-member", message));
         }
         None => {
             let (format, known) = (format.unwrap_or("none"), kind.format());
             let message = format!("the backup's format is {format}; this version reads {known}");
-            return Err(Failure::usage("backup-format", message));
+            return Err(Error::usage("backup-format", message));
         }
     }
-    serde_json::from_value(value).map_err(|error| {
-        Failure::not_verified("backup-damaged", format!("{MANIFEST_NAME}: {error}"))
-    })
+    serde_json::from_value(value)
+        .map_err(|error| Error::not_verified("backup-damaged", format!("{MANIFEST_NAME}: {error}")))
 }
 
 /// Checks that a backup has exactly the files that its manifest lists.
-fn check_files(all: &[ManifestFile], found: &[ManifestFile]) -> Result<(), Failure> {
-    let damaged = |message: String| Failure::not_verified("backup-damaged", message);
+fn check_files(all: &[ManifestFile], found: &[ManifestFile]) -> Result<(), Error> {
+    let damaged = |message: String| Error::not_verified("backup-damaged", message);
     for listed in all {
         match found.iter().find(|file| file.path == listed.path) {
             Some(file) if file == listed => {}
@@ -198,32 +197,32 @@ fn check_files(all: &[ManifestFile], found: &[ManifestFile]) -> Result<(), Failu
 }
 
 /// Warns if a configuration would replay a backup's requests differently than its replica did.
-pub(crate) fn warn_of_other_settings(
+pub fn warn_of_other_settings(
     dir: &Path,
     from: &Folders<Overlay>,
     config: &Config,
-    console: &Console,
+    listener: &Listener,
 ) {
     if let Ok(Some(noted)) = ReplaySettings::read(dir)
         && let Ok(opened) = Log::open(from.log.clone(), from.owner)
         && let Err(error) = noted.check(config, &opened.log.reader())
     {
-        console.warning(error.code, &format!("--config differs from the backup: {error}"));
+        listener.warning(error.code, &format!("--config differs from the backup: {error}"));
     }
 }
 
 /// Refuses a backup of another chain.
-pub(crate) fn check_origin(saved: &str, policy: &Policy) -> Result<(), Failure> {
+pub fn check_origin(saved: &str, policy: &Policy) -> Result<(), Error> {
     let origin = policy.origin_text();
     if saved == origin {
         return Ok(());
     }
     let message = format!("the backup belongs to {saved}, not to {origin}");
-    Err(Failure::usage("backup-other-cluster", message))
+    Err(Error::usage("backup-other-cluster", message))
 }
 
 /// Lists and hashes all files of a backup except the manifest, sorted by path.
-pub(crate) fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Failure> {
+pub fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Error> {
     let mut files = Vec::new();
     collect(dir, "", &mut files)?;
     files.retain(|file| file.path != MANIFEST_NAME);
@@ -231,12 +230,12 @@ pub(crate) fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Failure> {
     Ok(files)
 }
 
-fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<(), Failure> {
-    for entry in fs::read_dir(dir).map_err(|error| Failure::file(dir, &error))? {
-        let entry = entry.map_err(|error| Failure::file(dir, &error))?;
+fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<(), Error> {
+    for entry in fs::read_dir(dir).map_err(|error| Error::file(dir, &error))? {
+        let entry = entry.map_err(|error| Error::file(dir, &error))?;
         let path = entry.path();
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        let kind = entry.file_type().map_err(|error| Failure::file(&path, &error))?;
+        let kind = entry.file_type().map_err(|error| Error::file(&path, &error))?;
         if kind.is_dir() && name == VERSIONS {
             files.push(hash_tree(&path, name)?);
         } else if kind.is_dir() && prefix.is_empty() {
@@ -246,46 +245,44 @@ fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<()
             files.push(hash_file(path, name)?);
         } else {
             let message = format!("{name} does not belong to the backup");
-            return Err(Failure::not_verified("backup-damaged", message));
+            return Err(Error::not_verified("backup-damaged", message));
         }
     }
     Ok(())
 }
 
-fn hash_file(location: PathBuf, path: String) -> Result<ManifestFile, Failure> {
+fn hash_file(location: PathBuf, path: String) -> Result<ManifestFile, Error> {
     let mut hash = Sha256::new();
     let bytes = fs::File::open(&location)
         .and_then(|mut file| io::copy(&mut file, &mut hash))
-        .map_err(|error| Failure::file(&location, &error))?;
+        .map_err(|error| Error::file(&location, &error))?;
     let sha256 = format!("{:x}", hash.finalize());
     Ok(ManifestFile { path, bytes, sha256 })
 }
 
 /// Turns a backup error into a failure: damage gives exit code 3, everything else 1 or 2.
-pub(crate) fn failure(error: &BackupError) -> Failure {
+pub fn failure(error: &BackupError) -> Error {
     match error {
-        BackupError::Exists(_) => Failure::usage(error.code(), error),
-        BackupError::LacksState { .. } => {
-            Failure::failed(error.code(), error).hint(NEW_BACKUP_HINT)
-        }
-        _ if error.is_damage() => Failure::not_verified(error.code(), error),
-        _ => Failure::failed(error.code(), error),
+        BackupError::Exists(_) => Error::usage(error.code(), error),
+        BackupError::LacksState { .. } => Error::failed(error.code(), error).hint(NEW_BACKUP_HINT),
+        _ if error.is_damage() => Error::not_verified(error.code(), error),
+        _ => Error::failed(error.code(), error),
     }
 }
 
 /// Hashes everything below a folder: names, contents, executable bits and the targets of links.
-fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Failure> {
+fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Error> {
     let (mut hash, mut bytes, mut waiting) = (Sha256::new(), 0, vec![PathBuf::new()]);
     while let Some(name) = waiting.pop() {
         let full_path = root.join(&name);
-        let failed = |error: io::Error| Failure::file(&full_path, &error);
+        let failed = |error: io::Error| Error::file(&full_path, &error);
         let location = short(&full_path).map_err(failed)?;
         let metadata = location.symlink_metadata().map_err(failed)?;
         // Readers open the store's own files by name, and must not be led elsewhere.
         let is_own = name.iter().count() <= 2 && !name.to_string_lossy().starts_with("kept-");
         if is_own && !metadata.is_dir() && !metadata.is_file() {
             let message = format!("{path}/{} is neither a file nor a folder", name.display());
-            return Err(Failure::not_verified("backup-damaged", message));
+            return Err(Error::not_verified("backup-damaged", message));
         }
         let (kind, value) = if metadata.is_dir() {
             let entries = fs::read_dir(&location).map_err(failed)?;

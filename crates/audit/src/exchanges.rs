@@ -1,6 +1,6 @@
 //! Checks stored exchanges. Every reader of a log, a backup or an archive uses this one check.
 
-use super::{finding::Finding, signatures::SignatureQueue};
+use crate::{finding::Finding, signatures::SignatureQueue};
 use quorate_config::MembershipConfig;
 use quorate_crypto::{Claim, Claims as _, Domain, SignedMessage};
 use quorate_proof::{Coverage, Entry, EntryKind, Policy, PolicyChain, passing::FIRST_ANSWER};
@@ -12,7 +12,7 @@ use quorate_types::{DEPLOY_PATH, Exchange, Request, UnixMillis};
 
 /// Checks that exchanges hold exactly what their entries prove, and that their signatures are
 /// valid. A signature may be of any age, because a late request is logged with its refusal.
-pub(crate) struct ExchangeCheck<'a> {
+pub struct ExchangeCheck<'a> {
     policies: &'a PolicyChain,
     rules: ExecutionRules,
     signatures: SignatureQueue,
@@ -21,20 +21,22 @@ pub(crate) struct ExchangeCheck<'a> {
 
 /// What an [`ExchangeCheck`] has seen.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ExchangeCounts {
-    pub(crate) exchanges: u64,
+pub struct ExchangeCounts {
+    /// The requests, each with its response.
+    pub exchanges: u64,
     /// The clients' signatures.
-    pub(crate) signatures: u64,
+    pub signatures: u64,
     /// The responses that say that they repeat an earlier one. Only a replay can confirm that.
-    pub(crate) repeated: u64,
+    pub repeated: u64,
     /// The errors that replicas log instead of an instance's response, such as `copies-silent`.
-    pub(crate) substitutes: u64,
+    pub substitutes: u64,
     /// The operators' acceptances of versions whose keys the chain does not state.
-    pub(crate) unchecked_acceptances: u64,
+    pub unchecked_acceptances: u64,
 }
 
 impl<'a> ExchangeCheck<'a> {
-    pub(crate) fn new(policies: &'a PolicyChain) -> Self {
+    /// Begins to check exchanges under these policies.
+    pub fn new(policies: &'a PolicyChain) -> Self {
         let rules = super::replay::execution_rules(policies, UnixMillis(0), Coverage::default());
         Self {
             policies,
@@ -45,11 +47,7 @@ impl<'a> ExchangeCheck<'a> {
     }
 
     /// Checks what is stored beside an entry. Only a later call may find its signature invalid.
-    pub(crate) fn check(
-        &mut self,
-        entry: &Entry,
-        exchange: Option<&Exchange>,
-    ) -> Result<(), Finding> {
+    pub fn check(&mut self, entry: &Entry, exchange: Option<&Exchange>) -> Result<(), Finding> {
         let index = entry.index.0;
         let invalid = |reason: &dyn std::fmt::Display| Finding::at(index, "audit-exchange", reason);
         let (digest, exchange) = match (entry.kind, exchange) {
@@ -116,7 +114,7 @@ impl<'a> ExchangeCheck<'a> {
     }
 
     /// Verifies the remaining signatures.
-    pub(crate) fn finish(&mut self) -> Result<ExchangeCounts, Finding> {
+    pub fn finish(&mut self) -> Result<ExchangeCounts, Finding> {
         self.signatures.finish().map(|()| self.checked)
     }
 }
@@ -135,15 +133,18 @@ fn is_owned(policy: &Policy, request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stored_logs::Unpacked;
     use quorate_config::Config;
     use quorate_crypto::{ReplicaKeys, acceptance_statement};
     use quorate_types::{Acceptance, Digest, ReplicaId, Salt, Signature};
 
     #[test]
     fn an_acceptance_of_a_version_is_verified_if_the_chain_states_its_key() {
-        let home = Unpacked::new("stored/epochs-0.5.0/cluster.tar.xz");
-        let config = Config::load(&home.path("cluster/r0/quorate.toml")).unwrap();
+        let home = tempfile::tempdir().unwrap();
+        let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/testdata/stored/epochs-0.5.0");
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["--no-same-owner", "-xf", &format!("{stored}/cluster.tar.xz")]);
+        assert!(tar.current_dir(&home).status().unwrap().success());
+        let config = Config::load(&home.path().join("cluster/r0/quorate.toml")).unwrap();
         let signer = ReplicaKeys::read(&config.keys()).unwrap().vote_signer();
         let unchecked = |chain: &PolicyChain, policy: &Policy, replica: ReplicaId| {
             let (version, signature) = (Digest::ZERO, Signature([0; 64]));

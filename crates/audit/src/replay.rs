@@ -3,8 +3,7 @@
 //! A Rust service executes the requests. For an HTTP program, the logged responses stand in for its
 //! instances, which still checks retries, deployments and everything else that replicas answer.
 
-use super::finding::Finding;
-use crate::Failure;
+use crate::{Error, finding::Finding};
 use quorate_config::{AnswerRules, body_bytes_max, is_external};
 use quorate_groups::Rounds;
 use quorate_proof::{
@@ -21,15 +20,20 @@ use quorate_types::{Digest, LogItem, UnixMillis};
 
 /// Why the requests were not executed again.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub(super) enum NotExecuted {
+pub enum NotExecuted {
+    /// The audit began at this entry.
     #[error("the state before entry {0} is not known")]
     LateStart(u64),
+    /// The source has no requests before this entry.
     #[error("requests and answers before entry {0} were pruned; an archive may have them")]
     Pruned(u64),
+    /// The gateway does not show requests, for this reason.
     #[error("{0}")]
     Withheld(String),
+    /// The log names a service that is not built in.
     #[error("this program has no service `{0}`")]
     UnknownService(String),
+    /// The auditor has supplied no instance of the program.
     #[error("the service is an HTTP program; --config or --upstream executes it again")]
     NeedsInstance,
 }
@@ -44,7 +48,7 @@ enum Naming {
 }
 
 /// A replay. Unless the service is certain, it runs in two ways while the log fits both.
-pub(super) struct StateReplay<'a> {
+pub(crate) struct StateReplay<'a> {
     policies: &'a PolicyChain,
     naming: Naming,
     /// The Rust service, until the first entry starts the execution.
@@ -60,16 +64,16 @@ pub(super) struct StateReplay<'a> {
 
 impl<'a> StateReplay<'a> {
     /// Prepares a replay with the service of this name, or with a guess.
-    pub(super) fn new(
+    pub(crate) fn new(
         policies: &'a PolicyChain,
         services: &Services,
         name: Option<String>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let default = || make_service(policies, services, services.first());
         let (naming, service) = match (policies.first().ordering_part(), name) {
             (Some(policy), _) => {
                 let rounds = Rounds::of(policy);
-                let rounds = rounds.map_err(|error| Failure::failed("config-groups", error))?;
+                let rounds = rounds.map_err(|error| Error::failed("config-groups", error))?;
                 (Naming::Certain, Some(Box::new(rounds) as Box<dyn Service>))
             }
             (None, None) => (Naming::Guessed(services.first().to_owned()), default()?),
@@ -93,30 +97,30 @@ impl<'a> StateReplay<'a> {
 
     /// Ends the replay, because all later state depends on a request that is missing. The first
     /// reason stays, except that a gateway reveals its pruning gradually.
-    pub(super) fn stop(&mut self, reason: NotExecuted) {
+    pub(crate) fn stop(&mut self, reason: NotExecuted) {
         if matches!(self.stopped, None | Some(NotExecuted::Pruned(_))) {
             self.stopped = Some(reason);
         }
         (self.as_service, self.as_program, self.slot) = (None, None, Vec::new());
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.stopped.is_none()
     }
 
     /// Returns why no service has executed the requests, if none has.
-    pub(super) fn not_executed(&self) -> Option<NotExecuted> {
+    pub(crate) fn not_executed(&self) -> Option<NotExecuted> {
         match (&self.stopped, &self.as_service) {
             (None, None) => Some(NotExecuted::NeedsInstance),
             (stopped, _) => stopped.clone(),
         }
     }
 
-    pub(super) fn wants_engine_digest(&self) -> bool {
+    pub(crate) fn wants_engine_digest(&self) -> bool {
         (self.as_service.is_some() || self.as_program.is_some()) && !self.is_stateless
     }
 
-    pub(super) fn push(&mut self, item: LogItem) {
+    pub(crate) fn push(&mut self, item: LogItem) {
         if self.is_running() {
             self.slot.push(item);
         }
@@ -124,7 +128,7 @@ impl<'a> StateReplay<'a> {
 
     /// Replays the slot that ends with `last`. `engine` is the digest of the engine's state, if it
     /// has one.
-    pub(super) fn close_slot(
+    pub(crate) fn close_slot(
         &mut self,
         last: &Entry,
         engine: Option<Digest>,
@@ -219,10 +223,10 @@ fn make_service(
     policies: &PolicyChain,
     services: &Services,
     name: &str,
-) -> Result<Option<Box<dyn Service>>, Failure> {
+) -> Result<Option<Box<dyn Service>>, Error> {
     let (Some(service), policy) = (services.make(name), policies.first()) else { return Ok(None) };
-    let sequencers = layer_members(policy.text())
-        .map_err(|error| Failure::not_verified(error.code(), &error))?;
+    let sequencers =
+        layer_members(policy.text()).map_err(|error| Error::not_verified(error.code(), &error))?;
     if sequencers.is_empty() {
         return Ok(Some(service));
     }
@@ -230,7 +234,7 @@ fn make_service(
 }
 
 /// Returns the rules for executing requests, as far as the policy defines them.
-pub(super) fn execution_rules(
+pub(crate) fn execution_rules(
     policies: &PolicyChain,
     genesis: UnixMillis,
     coverage: Coverage,

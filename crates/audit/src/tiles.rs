@@ -1,6 +1,6 @@
 //! Rebuilds the Merkle tree's tiles from the entries, and compares them with the published ones.
 
-use super::{
+use crate::{
     finding::{AuditResult, Finding},
     source::LogSource,
 };
@@ -10,11 +10,11 @@ use quorate_types::Digest;
 
 /// The partial tile of each level, and the full tiles that have not been compared yet.
 #[derive(Default)]
-pub(super) struct TileChecker {
+pub(crate) struct TileChecker {
     levels: Vec<Tile>,
     full: Vec<Tile>,
     /// How many tiles were compared.
-    pub(super) compared: u64,
+    pub(crate) compared: u64,
 }
 
 struct Tile {
@@ -30,7 +30,7 @@ fn entries_per_hash(level: u8) -> u64 {
 
 impl TileChecker {
     /// Adds the next entry's leaf hash.
-    pub(super) fn push(&mut self, leaf: Digest) {
+    pub(crate) fn push(&mut self, leaf: Digest) {
         let mut hash = leaf;
         for level in 0..8_u8 {
             let position = usize::from(level);
@@ -51,7 +51,7 @@ impl TileChecker {
 
     /// Compares the full tiles with those that the source publishes. At the end of the log, also
     /// compares the partial tiles.
-    pub(super) async fn compare(
+    pub(crate) async fn compare(
         &mut self,
         source: &mut LogSource,
         at_end: bool,

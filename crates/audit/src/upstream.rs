@@ -1,15 +1,16 @@
 //! Replays the log on a fresh instance of an HTTP program.
 
-use super::{
+use crate::{
+    Error, Listener,
     differences::Differences,
+    files::load_config_for_log,
     finding::{AuditResult, Finding},
     folder::DataFolder,
     program::{OwnedProgram, failed},
     shortcut::Shortcuts,
     summary::{Beginning, WalkSummary},
 };
-use crate::{Console, Failure, arguments::parse_instance_url, files::load_config_for_log};
-use quorate_client::Endpoint;
+use quorate_client::{Endpoint, Url};
 use quorate_config::{AnswerRules, Config, MembershipConfig, PROGRAM_SERVICE};
 use quorate_host::{
     CallRules, CheckpointVote, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher,
@@ -31,7 +32,7 @@ use std::{path::Path, time::Duration};
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A service instance that replays the log, and its differences from the logged responses.
-pub(crate) struct FreshInstance {
+pub struct FreshInstance {
     url: String,
     policies: PolicyChain,
     rules: CallRules,
@@ -67,15 +68,14 @@ pub(crate) struct FreshInstance {
 impl FreshInstance {
     /// Uses the instance at `url`, which must not have received any request. The policy defines
     /// which parts of a response are covered, and a replica's configuration limits its size.
-    pub(crate) fn new(
-        url: &str,
+    pub fn new(
+        (url, parsed): (&str, Url),
         config: Option<&Path>,
         policies: &PolicyChain,
-    ) -> Result<Self, Failure> {
-        let parsed = parse_instance_url(url)?;
+    ) -> Result<Self, Error> {
         if parsed.path != "/" || parsed.query != "?" {
             let message = format!("`{url}` must have only a host and a port");
-            return Err(Failure::usage("audit-upstream", message));
+            return Err(Error::usage("audit-upstream", message));
         }
         let config = config.map(|path| load_cluster_config(path, policies)).transpose()?;
         let rules = configured(Self::call_rules(policies)?, config.as_ref());
@@ -83,19 +83,19 @@ impl FreshInstance {
     }
 
     /// Uses a replica's program, which it starts in the same way as that replica does.
-    pub(crate) fn of_replica(
+    pub fn of_replica(
         path: &Path,
         audited: &Path,
         policies: &PolicyChain,
-        console: &Console,
-    ) -> Result<Self, Failure> {
+        listener: &Listener,
+    ) -> Result<Self, Error> {
         let config = load_cluster_config(path, policies)?;
         let (Some(owned), Some(instance)) =
-            (OwnedProgram::of(&config, audited, console)?, config.instance())
+            (OwnedProgram::of(&config, audited, listener)?, config.instance())
         else {
             let message =
                 format!("{} does not configure a program for its replica to run", path.display());
-            return Err(Failure::usage("audit-upstream", message)
+            return Err(Error::usage("audit-upstream", message)
                 .hint("start a fresh instance of the service, and pass its URL with --upstream"));
         };
         let rules = configured(Self::call_rules(policies)?, Some(&config));
@@ -105,14 +105,15 @@ impl FreshInstance {
     }
 
     /// Uses a program from the audited backup.
-    pub(super) fn of_backup(
+    pub(crate) fn of_backup(
         owned: OwnedProgram,
         beginning: Beginning,
         rules: CallRules,
         policies: &PolicyChain,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         // Each start of the program replaces this address.
-        let placeholder = parse_instance_url("http://127.0.0.1:1")?.endpoint;
+        let placeholder =
+            Endpoint::parse("127.0.0.1:1").map_err(|error| Error::usage(error.code(), &error))?;
         let instance = Self::connect(placeholder, PROGRAM_SERVICE.to_owned(), rules, policies);
         let mut instance = Self { owned: Some(owned), must_finish: true, ..instance };
         instance.begin(beginning)?;
@@ -121,7 +122,7 @@ impl FreshInstance {
 
     /// Lets a replica's program use the folder's signed states, as a restart would: at once if the
     /// log is pruned, and later if a version is missing.
-    pub(crate) async fn use_states_of(&mut self, log: &DataFolder, folder: &Path) {
+    pub async fn use_states_of(&mut self, log: &DataFolder, folder: &Path) {
         if self.owned.is_none() {
             return;
         }
@@ -148,13 +149,13 @@ impl FreshInstance {
                 self.has_executed = false;
                 self.skipped = self.ended.take().or(self.skipped.take());
             }
-            Err(Failure { message, .. }) => {
+            Err(Error { message, .. }) => {
                 self.notes.push(format!("the state before entry {next} cannot be used: {message}"));
             }
         }
     }
 
-    fn begin(&mut self, beginning: Beginning) -> Result<(), Failure> {
+    fn begin(&mut self, beginning: Beginning) -> Result<(), Error> {
         let Some(OwnedProgram { program, .. }) = &self.owned else { return Ok(()) };
         if let Some(layer2) = &mut self.layer2 {
             program.resume_layer(layer2).map_err(failed)?;
@@ -165,10 +166,10 @@ impl FreshInstance {
     }
 
     /// Returns the rules for calling an instance, as far as the policy defines them.
-    pub(super) fn call_rules(policies: &PolicyChain) -> Result<CallRules, Failure> {
+    pub(crate) fn call_rules(policies: &PolicyChain) -> Result<CallRules, Error> {
         let first = policies.first();
         let answers = AnswerRules::from_policy(first.text())
-            .map_err(|error| Failure::usage("policy-answers", error))?;
+            .map_err(|error| Error::usage("policy-answers", error))?;
         let chain = ChainRules::of_policy(first.text()).unwrap_or_default();
         Ok(CallRules {
             authority: first.origin().name.clone(),
@@ -212,7 +213,7 @@ impl FreshInstance {
     }
 
     /// Returns the first entry that the instance needs.
-    pub(super) fn first_entry(&self) -> Index {
+    pub(crate) fn first_entry(&self) -> Index {
         match self.beginning {
             Some(Beginning::SignedState { next, .. }) => next,
             _ => Index(0),
@@ -220,23 +221,23 @@ impl FreshInstance {
     }
 
     /// Returns whether the audit is pointless without the instance.
-    pub(super) fn is_required(&self) -> bool {
+    pub(crate) fn is_required(&self) -> bool {
         self.owned.is_none() || self.must_finish
     }
 
-    pub(super) fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         &self.url
     }
 
     /// Records how far the instance got. Fails with the first difference that operators have not
     /// accepted.
-    pub(super) fn finish(&self, summary: &mut WalkSummary) -> AuditResult<()> {
+    pub(crate) fn finish(&self, summary: &mut WalkSummary) -> AuditResult<()> {
         self.differences.check_all_accepted()?;
         if self.must_finish
             && let Some((index, reason)) = &self.ended
         {
             let message = format!("the execution has stopped at entry {index}, which {reason}");
-            return Err(Failure::failed("audit-incomplete", message).into());
+            return Err(Error::failed("audit-incomplete", message).into());
         }
         summary.notes.clone_from(&self.notes);
         let is_at_state = matches!(self.beginning, Some(Beginning::SignedState { .. }));
@@ -260,13 +261,13 @@ impl FreshInstance {
     }
 
     /// Returns the first difference in the newest slot.
-    pub(super) fn difference_in_slot(&self) -> Option<Finding> {
+    pub(crate) fn difference_in_slot(&self) -> Option<Finding> {
         self.differences.first_since(self.slot_start)
     }
 
     /// Replays an entry's request and compares the response. Skips requests that the cluster's
     /// instances did not execute.
-    pub(super) async fn replay(&mut self, entry: &Entry, exchange: &Exchange) -> AuditResult<()> {
+    pub(crate) async fn replay(&mut self, entry: &Entry, exchange: &Exchange) -> AuditResult<()> {
         self.differences.observe(entry.index, exchange);
         if entry.index < self.first_entry() {
             return Ok(());
@@ -308,7 +309,7 @@ impl FreshInstance {
     }
 
     /// Precedes every entry. If a slot has ended, it follows that slot's deployment or checkpoint.
-    pub(super) async fn begin_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
+    pub(crate) async fn begin_entry(&mut self, entry: &Entry) -> Result<(), Error> {
         let is_reached = |(state, _from): &mut (OpenState, Index)| state.state.next == entry.index;
         if let Some((state, from)) = self.resumption.take_if(is_reached) {
             self.skip_to(&state, Some(from)).await;
@@ -359,7 +360,7 @@ impl FreshInstance {
         &mut self,
         entry: &Entry,
         exchange: &Exchange,
-    ) -> Result<Option<Difference>, Failure> {
+    ) -> Result<Option<Difference>, Error> {
         let request = exchange.request.clone();
         let seed = seed(&self.policies.first().origin().chain, entry.index, &request);
         let call = Call { index: entry.index, time: entry.time, seed, request };
@@ -394,7 +395,7 @@ impl FreshInstance {
             Ok(answer) => answer,
             Err(error @ NoAnswer::Unreachable(_)) if self.differences.is_empty() => {
                 let message = format!("entry {}: {error}", entry.index);
-                return Err(Failure::failed("audit-upstream", message));
+                return Err(Error::failed("audit-upstream", message));
             }
             Err(error) => {
                 return Ok(Some(Difference::unanswered(entry.index, exchange, &error.to_string())));
@@ -423,12 +424,12 @@ fn configured(rules: CallRules, config: Option<&Config>) -> CallRules {
 }
 
 /// Loads a replica's configuration, which must belong to the audited cluster.
-fn load_cluster_config(path: &Path, policies: &PolicyChain) -> Result<Config, Failure> {
+fn load_cluster_config(path: &Path, policies: &PolicyChain) -> Result<Config, Error> {
     let config = load_config_for_log(path)?;
     if config.policies().first().digest() != policies.first().digest() {
         let message =
             format!("{} belongs to a different cluster than the trusted policy", path.display());
-        return Err(Failure::usage("config-policy-differs", message));
+        return Err(Error::usage("config-policy-differs", message));
     }
     // The program's restarts and their seeds follow from the configuration's chain.
     let (own, restarts) = (config.policies(), |next: &&Successor| {
@@ -440,7 +441,7 @@ fn load_cluster_config(path: &Path, policies: &PolicyChain) -> Result<Config, Fa
         .any(|next| own.successors().all(|known| known != next))
     {
         let message = format!("{} lacks a split or a recovery of the audited log", path.display());
-        return Err(Failure::usage("config-policy-differs", message)
+        return Err(Error::usage("config-policy-differs", message)
             .hint("use a member of this group, with its newest policy.txt"));
     }
     Ok(config)

@@ -1,7 +1,7 @@
 //! Copies a log and a program's states that fit together, while their replica may be running.
 
 use super::failure;
-use crate::{Console, Failure, overlay};
+use crate::{Error, Listener, overlay};
 use quorate_config::Config;
 use quorate_host::program::states::{KeptStates, OpenState, PackedState};
 use quorate_ledger::FileDisk;
@@ -35,11 +35,11 @@ struct Attempt {
 }
 
 /// Fills a backup's `log`, `snapshots` and `versions`.
-pub(crate) fn capture(
+pub fn capture(
     config: &Config,
     dir: &Path,
-    console: &Console,
-) -> Result<(Copied, Contents), Failure> {
+    listener: &Listener,
+) -> Result<(Copied, Contents), Error> {
     let store = states_in(&config.data());
     let is_running =
         TcpStream::connect_timeout(&config.file().listen.operations, POLL_PERIOD).is_ok();
@@ -50,14 +50,14 @@ pub(crate) fn capture(
     let mut attempts_left = ATTEMPTS_MAX;
     let Attempt { copied, contents, states, .. } = loop {
         attempts_left -= 1;
-        match attempt(config, &store, dir, console) {
+        match attempt(config, &store, dir, listener) {
             // A running replica replaces the log's mark file, and deletes old snapshots.
             Err(error) if error.is_damage() && attempts_left > 0 => {}
             Ok(attempt) if attempt.is_outdated && is_running && attempts_left > 0 => {}
             last => break last.map_err(|error| failure(&error))?,
         }
         for part in ["log", "snapshots"].map(|part| dir.join(part)) {
-            fs::remove_dir_all(&part).map_err(|error| Failure::file(&part, &error))?;
+            fs::remove_dir_all(&part).map_err(|error| Error::file(&part, &error))?;
         }
         sleep(if is_running { RETRY_PAUSE } else { POLL_PERIOD });
     };
@@ -78,11 +78,11 @@ fn attempt(
     config: &Config,
     store: &KeptStates,
     dir: &Path,
-    console: &Console,
+    listener: &Listener,
 ) -> Result<Attempt, BackupError> {
     // States are opened first, because the log only grows and must reach them.
     let unpacked = store.open_unpacked(&dir.join("packing")).unwrap_or_else(|error| {
-        console.warning(error.code(), &format!("the newest state is left out: {error}"));
+        listener.warning(error.code(), &format!("the newest state is left out: {error}"));
         None
     });
     let mut states: Vec<_> = unpacked.into_iter().chain(store.open_states()).collect();

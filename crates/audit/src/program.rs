@@ -1,9 +1,8 @@
 //! The program that an audit starts by itself, in each version that the log names.
 
 use crate::{
-    Console, Failure,
+    Error, Listener,
     files::{create_temp_folder, remove_folder},
-    notices::notice_board,
 };
 use quorate_client::Endpoint;
 use quorate_config::Config;
@@ -20,24 +19,24 @@ use std::{
 };
 
 /// Dropping this stops the program, and then removes its folder.
-pub(super) struct OwnedProgram {
-    pub(super) program: ReplayProgram,
+pub(crate) struct OwnedProgram {
+    pub(crate) program: ReplayProgram,
     /// The attempts at the first request after a start.
-    pub(super) retries: Option<Retries>,
+    pub(crate) retries: Option<Retries>,
     start_timeout: Duration,
     /// What to report if a start lacks its secret.
-    no_secret: Failure,
+    no_secret: Error,
     _folder: TemporaryFolder,
 }
 
-pub(super) struct TemporaryFolder(PathBuf);
+pub(crate) struct TemporaryFolder(PathBuf);
 
 impl TemporaryFolder {
-    pub(super) fn create() -> Result<Self, Failure> {
+    pub(crate) fn create() -> Result<Self, Error> {
         create_temp_folder("quorate-audit").map(Self)
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 }
@@ -50,41 +49,41 @@ impl Drop for TemporaryFolder {
 
 impl OwnedProgram {
     /// Prepares a replica's program, if it has one. `audited` is a folder or a URL.
-    pub(super) fn of(
+    pub(crate) fn of(
         config: &Config,
         audited: &Path,
-        console: &Console,
-    ) -> Result<Option<Self>, Failure> {
+        listener: &Listener,
+    ) -> Result<Option<Self>, Error> {
         let folder = TemporaryFolder::create()?;
         let (Some(mut plan), Some(replica)) =
             (config.program_plan(folder.0.join("program")), config.program())
         else {
             return Ok(None);
         };
-        plan.notices = notice_board(plan.rules().has(Mechanism::Trace), console);
+        plan.notices = listener.notice_board(plan.rules().has(Mechanism::Trace));
         let mut program = ReplayProgram::new(plan).map_err(failed)?;
         let versions = store_in(audited).map(|states| states.versions().clone());
         program.follow(replica, versions).map_err(failed)?;
         let secret = config.keys().join("common.key");
         let message =
             format!("the program needs {}, and the secrets of earlier epochs", secret.display());
-        let no_secret = Failure::failed(AgreedError::NoSecretYet.code(), message)
+        let no_secret = Error::failed(AgreedError::NoSecretYet.code(), message)
             .hint("use the configuration and the keys of a replica that has run");
         Ok(Some(Self::new(program, folder, replica.start_timeout, no_secret)))
     }
 
-    pub(super) fn new(
+    pub(crate) fn new(
         program: ReplayProgram,
         folder: TemporaryFolder,
         start_timeout: Duration,
-        no_secret: Failure,
+        no_secret: Error,
     ) -> Self {
         Self { program, retries: None, start_timeout, no_secret, _folder: folder }
     }
 
     /// Starts the program unless it runs. Only a call does so, because a version may have been
     /// replaced without ever starting.
-    pub(super) async fn start(&mut self) -> Result<Option<Endpoint>, Failure> {
+    pub(crate) async fn start(&mut self) -> Result<Option<Endpoint>, Error> {
         if self.program.process().is_some() {
             return Ok(None);
         }
@@ -98,7 +97,7 @@ impl OwnedProgram {
     }
 
     /// Restarts the program and gives it more time, if an attempt is left.
-    pub(super) async fn retry(&mut self) -> Result<Option<Endpoint>, Failure> {
+    pub(crate) async fn retry(&mut self) -> Result<Option<Endpoint>, Error> {
         let Some(retries) = &mut self.retries else { return Ok(None) };
         retries.fail();
         if retries.is_over() {
@@ -114,11 +113,11 @@ impl OwnedProgram {
 }
 
 /// Returns the versions and the states of a backup, a data folder or a replica's folder.
-pub(super) fn store_in(audited: &Path) -> Option<KeptStates> {
+pub(crate) fn store_in(audited: &Path) -> Option<KeptStates> {
     let stores = [states_in(audited), states_in(&audited.join("data"))];
     stores.into_iter().find(|store| store.path().is_dir())
 }
 
-pub(super) fn failed(problem: InstanceProblem) -> Failure {
-    Failure::failed(problem.code, problem.reason)
+pub(crate) fn failed(problem: InstanceProblem) -> Error {
+    Error::failed(problem.code, problem.reason)
 }

@@ -1,7 +1,7 @@
 //! Checks a log entry by entry.
 
-use super::{
-    differences,
+use crate::{
+    Error, differences,
     evidence::SlotProof,
     exchanges::ExchangeCheck,
     finding::{AuditError, AuditResult, Finding},
@@ -12,7 +12,6 @@ use super::{
     tiles::TileChecker,
     upstream::FreshInstance,
 };
-use crate::Failure;
 use quorate_config::PROGRAM_SERVICE;
 use quorate_proof::{Entry, EntryKind, Frontier, PolicyChain, Strict, verify_proof_text};
 use quorate_replica::acceptance::Acceptances;
@@ -21,7 +20,7 @@ use quorate_types::{Digest, Exchange, Head, Index, LogItem};
 use std::collections::BTreeMap;
 
 /// An audit in progress. All entries before [`Self::next_index`] have been checked.
-pub(super) struct LogWalk<'a> {
+pub(crate) struct LogWalk<'a> {
     policies: &'a PolicyChain,
     head: Head,
     frontier: Frontier,
@@ -40,18 +39,17 @@ pub(super) struct LogWalk<'a> {
     summary: WalkSummary,
 }
 
-pub(super) const PROGRESS_TEMPLATE: &str = "{bar:40} {pos}/{len} entries, {per_sec}, {eta} left";
-
 /// What an audit covers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Scope {
+pub struct Scope {
     /// The first entry to check.
-    pub(crate) from: u64,
-    pub(crate) since: Option<EarlierHead>,
+    pub from: u64,
+    /// A head that the log must continue.
+    pub since: Option<EarlierHead>,
 }
 
 /// The service that executes the logged requests again.
-pub(crate) enum Replayer {
+pub enum Replayer {
     /// A built-in service: the named one, or else the one that the source names.
     Service(Option<String>),
     /// A fresh instance of an HTTP program.
@@ -60,13 +58,13 @@ pub(crate) enum Replayer {
 
 impl<'a> LogWalk<'a> {
     /// Starts to audit a log with a verified head.
-    pub(super) fn new(
+    pub(crate) fn new(
         policies: &'a PolicyChain,
         head: Head,
         Scope { from, since }: Scope,
         services: &Services,
         replayer: Replayer,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let (service, instance) = match replayer {
             Replayer::Service(service) => (service, None),
             Replayer::Instance(instance) => (Some(PROGRAM_SERVICE.to_owned()), Some(instance)),
@@ -74,7 +72,7 @@ impl<'a> LogWalk<'a> {
         let mut replay = StateReplay::new(policies, services, service)?;
         if from >= head.size {
             let message = format!("the log has {} entries, so there is no entry {from}", head.size);
-            return Err(Failure::usage("audit-from", message));
+            return Err(Error::usage("audit-from", message));
         }
         if from > 1 {
             replay.stop(NotExecuted::LateStart(from));
@@ -96,7 +94,7 @@ impl<'a> LogWalk<'a> {
     }
 
     /// Starts after the entries that `frontier` covers, instead of at the first entry.
-    pub(super) fn start_after(&mut self, frontier: Frontier) {
+    pub(crate) fn start_after(&mut self, frontier: Frontier) {
         self.frontier = frontier;
         self.observe_size();
     }
@@ -109,7 +107,7 @@ impl<'a> LogWalk<'a> {
 
     /// Notes that the exchanges before entry `below` were pruned. Nothing can be executed then,
     /// because all later state depends on them.
-    pub(super) fn skip_exchanges(&mut self, below: u64) -> Result<(), Failure> {
+    pub(crate) fn skip_exchanges(&mut self, below: u64) -> Result<(), Error> {
         // An instance cannot skip requests. `--config` has other uses, so with that alone the
         // audit continues, and reports that nothing was executed.
         if let Some(instance) = self.instance.take_if(|instance| below > instance.first_entry().0)
@@ -118,7 +116,7 @@ impl<'a> LogWalk<'a> {
             let url = instance.url();
             let message =
                 format!("{url} cannot start at entry {below}: the earlier requests were pruned");
-            return Err(Failure::usage("audit-from", message));
+            return Err(Error::usage("audit-from", message));
         }
         if below > self.exchanges_from.max(self.summary.from) {
             self.exchanges_from = below;
@@ -128,16 +126,16 @@ impl<'a> LogWalk<'a> {
     }
 
     /// Discards the collected tiles, for a source that publishes none.
-    pub(super) fn discard_tiles(&mut self) {
+    pub(crate) fn discard_tiles(&mut self) {
         self.tiles = TileChecker::default();
     }
 
-    pub(super) fn next_index(&self) -> u64 {
+    pub(crate) fn next_index(&self) -> u64 {
         self.frontier.size()
     }
 
     /// Returns whether the walk needs the exchange of this entry.
-    pub(super) fn wants_exchange(&self, index: u64, entry: &str) -> bool {
+    pub(crate) fn wants_exchange(&self, index: u64, entry: &str) -> bool {
         self.has_exchange_of(index) && entry.starts_with("quorate-exchange/1\n")
     }
 
@@ -146,30 +144,30 @@ impl<'a> LogWalk<'a> {
     }
 
     /// Notes that the source does not publish exchanges.
-    pub(super) fn mark_exchanges_withheld(&mut self, reason: &str) {
+    pub(crate) fn mark_exchanges_withheld(&mut self, reason: &str) {
         self.summary.withheld = Some(reason.to_owned());
         self.replay.stop(NotExecuted::Withheld(reason.to_owned()));
     }
 
     /// Returns whether the open slot ends before this entry. The entries of a slot share one time.
-    pub(super) fn slot_ends_before(&self, entry: &str) -> bool {
+    pub(crate) fn slot_ends_before(&self, entry: &str) -> bool {
         let time = Entry::parse(entry).ok().map(|entry| entry.time);
         self.last.is_some_and(|last| time.is_some_and(|time| time != last.time))
     }
 
     /// Returns the last entry of the open slot, if its head must be checked.
-    pub(super) fn wants_proof(&self) -> Option<u64> {
+    pub(crate) fn wants_proof(&self) -> Option<u64> {
         self.last.map(|last| last.index.0).filter(|last| *last >= self.summary.from)
     }
 
     /// Returns the last entry of the open slot, if executing the slot needs the engine's digest.
-    pub(super) fn wants_engine_digest(&self) -> Option<u64> {
+    pub(crate) fn wants_engine_digest(&self) -> Option<u64> {
         if self.replay.wants_engine_digest() { self.last.map(|last| last.index.0) } else { None }
     }
 
     /// Checks the next entry. If its exchange is available, checks that too, and replays it on the
     /// instance.
-    pub(super) async fn check_entry(
+    pub(crate) async fn check_entry(
         &mut self,
         text: String,
         exchange: Option<Exchange>,
@@ -247,7 +245,7 @@ impl<'a> LogWalk<'a> {
 
     /// Closes the open slot: executes it again, and checks its head. `engine` is the digest of the
     /// engine's state, if it has one.
-    pub(super) fn close_slot(
+    pub(crate) fn close_slot(
         &mut self,
         proof: Option<SlotProof>,
         engine: Option<Digest>,
@@ -280,7 +278,7 @@ impl<'a> LogWalk<'a> {
     }
 
     /// Records the root that a head claims for its size.
-    pub(super) fn expect_head(&mut self, head: &Head, entry: u64) -> Result<(), Finding> {
+    pub(crate) fn expect_head(&mut self, head: &Head, entry: u64) -> Result<(), Finding> {
         if head.size <= entry {
             let reason = "the head that should prove it does not include it";
             return Err(Finding::at(entry, "audit-head", reason));
@@ -311,14 +309,14 @@ impl<'a> LogWalk<'a> {
     }
 
     /// Compares the rebuilt tiles with those that the source publishes.
-    pub(super) async fn compare_tiles(&mut self, source: &mut LogSource) -> AuditResult<()> {
+    pub(crate) async fn compare_tiles(&mut self, source: &mut LogSource) -> AuditResult<()> {
         let at_end = self.next_index() == self.head.size;
         self.tiles.compare(source, at_end).await
     }
 
     /// Returns the first defect, given the error that has ended the walk. Signatures are verified
     /// later than the rest of their entries.
-    pub(super) fn first_defect(mut self, error: AuditError) -> AuditError {
+    pub(crate) fn first_defect(mut self, error: AuditError) -> AuditError {
         match (error, self.exchanges.finish()) {
             (AuditError::Finding(found), Err(earlier)) if found.code != earlier.code => {
                 earlier.into()
@@ -328,7 +326,7 @@ impl<'a> LogWalk<'a> {
     }
 
     /// Fails if the instance gave a different response that operators have not accepted.
-    pub(super) fn finish(mut self) -> AuditResult<WalkSummary> {
+    pub(crate) fn finish(mut self) -> AuditResult<WalkSummary> {
         self.summary.checked = self.exchanges.finish()?;
         if let Some(since) = &self.summary.since {
             since.judge(self.head.size, self.policies)?;
@@ -346,13 +344,17 @@ impl<'a> LogWalk<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_client::Url;
+
+    const URL: &str = "http://127.0.0.1:9000";
 
     #[tokio::test]
     async fn an_instance_is_given_up_as_soon_as_a_pruned_exchange_is_noticed() {
         let policy =
-            PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
+            PolicyChain::parse(include_str!("../../cli/testdata/example/policy.txt"), &Strict)
+                .unwrap();
         let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
-        let instance = FreshInstance::new("http://127.0.0.1:9000", None, &policy).unwrap();
+        let instance = FreshInstance::new((URL, Url::parse(URL).unwrap()), None, &policy).unwrap();
         let replayer = Replayer::Instance(Box::new(instance));
         let mut walk = LogWalk::new(&policy, head, Scope::default(), &services, replayer).unwrap();
         // A gateway reports no pruning until it is asked for an exchange.
@@ -364,7 +366,8 @@ mod tests {
     #[test]
     fn withheld_requests_of_a_program_are_reported_without_advice_to_use_an_instance() {
         let policy =
-            PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
+            PolicyChain::parse(include_str!("../../cli/testdata/example/policy.txt"), &Strict)
+                .unwrap();
         let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
         let replayer = Replayer::Service(Some(PROGRAM_SERVICE.to_owned()));
         let mut walk = LogWalk::new(&policy, head, Scope::default(), &services, replayer).unwrap();
@@ -375,7 +378,8 @@ mod tests {
     #[test]
     fn the_pruned_log_of_a_program_is_reported_as_pruned_without_advice_to_use_an_instance() {
         let policy =
-            PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
+            PolicyChain::parse(include_str!("../../cli/testdata/example/policy.txt"), &Strict)
+                .unwrap();
         let reason = |service: &str, from, pruned| {
             let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
             let replayer = Replayer::Service(Some(service.to_owned()));

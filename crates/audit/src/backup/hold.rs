@@ -2,23 +2,25 @@
 //!
 //! A restore ignores it, because a backup's supplier must not decide another member's votes.
 
-use crate::{Failure, files};
+use crate::Error;
 use quorate_host::{CheckpointKind, program::states::KeptStates, rehearsal::Hold};
+use quorate_system::files;
 use std::path::Path;
 
 /// An empty file in the backup.
 const FILE: &str = "checkpoint-held";
 
 /// Marks a backup if the replica with this data folder has a hold.
-pub(crate) fn note_hold(data: &Path, states: &KeptStates, backup: &Path) -> Result<(), Failure> {
+pub fn note_hold(data: &Path, states: &KeptStates, backup: &Path) -> Result<(), Error> {
     match Hold::read(data, CheckpointKind::Plain, states.kept_entry().unwrap_or_default()) {
-        Some(_hold) => files::write(&backup.join(FILE), ""),
+        Some(_hold) => files::replace(&[(&backup.join(FILE), b"")])
+            .map_err(|(path, error)| Error::file(path, &error)),
         None => Ok(()),
     }
 }
 
 /// Returns the warning for a recovery from this backup.
-pub(crate) fn hold_warning(backup: &Path) -> Option<&'static str> {
+pub fn hold_warning(backup: &Path) -> Option<&'static str> {
     backup.join(FILE).exists().then_some(
         "a checkpoint was held when this backup was taken, so the restart at the recovery may lose \
          data; keep the backup, and check the service's data before clients return",

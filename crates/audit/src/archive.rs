@@ -1,13 +1,12 @@
 //! Audits an archive: the self-verifying files that `quorate archive` or a replica wrote.
 
-use super::{
+use crate::{
+    Error, ErrorKind, Event, Listener,
     evidence::witnessed,
     finding::{AuditError, AuditResult, Finding},
-    report,
+    summary::Audited,
     walk::{LogWalk, Replayer, Scope},
 };
-use crate::{Console, Exit, Failure};
-use indicatif::ProgressBar;
 use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},
@@ -21,17 +20,17 @@ use std::{
 };
 
 /// Consecutive files of an archive.
-pub(crate) struct ArchiveFiles {
+pub struct ArchiveFiles {
     folder: PathBuf,
     disk: FileDisk,
     /// The files in order. There is at least one.
-    pub(crate) parts: Vec<ArchivePart>,
+    pub parts: Vec<ArchivePart>,
 }
 
 impl ArchiveFiles {
     /// Finds the archive files in a folder, or the one file at `path`. Returns `None` if there is
     /// none.
-    pub(crate) fn find(path: &Path) -> Result<Option<Self>, Failure> {
+    pub fn find(path: &Path) -> Result<Option<Self>, Error> {
         let part_in_name =
             path.file_name().and_then(|name| name.to_str()).and_then(ArchivePart::parse);
         let (folder, single_part) = match part_in_name.filter(|_| path.is_file()) {
@@ -54,43 +53,43 @@ impl ArchiveFiles {
     }
 
     /// Adds the epochs that the archive can prove.
-    pub(crate) fn add_policies(&self, policies: &mut PolicyChain) -> Result<(), Failure> {
-        crate::policies::add_stored(policies, &self.disk)
+    pub fn add_policies(&self, policies: &mut PolicyChain) -> Result<(), Error> {
+        crate::files::add_stored_policies(policies, &self.disk)
     }
 
     /// Opens a file.
-    pub(crate) fn open(
+    pub fn open(
         &self,
         part: ArchivePart,
         policies: &PolicyChain,
-    ) -> Result<ArchiveReader<FileDisk>, Failure> {
+    ) -> Result<ArchiveReader<FileDisk>, Error> {
         let archived = ArchiveReader::open(self.disk.clone(), part, policies);
         archived.map_err(|error| self.failure(&error))
     }
 
     /// Converts an error into a failure that names the folder.
-    pub(crate) fn failure(&self, error: &ArchiveError) -> Failure {
+    pub fn failure(&self, error: &ArchiveError) -> Error {
         failure(&self.folder, error)
     }
 }
 
 /// Converts an error into a failure: exit code 3 for damage, 1 for an I/O error.
-pub(crate) fn failure(folder: &Path, error: &ArchiveError) -> Failure {
+pub fn failure(folder: &Path, error: &ArchiveError) -> Error {
     let folder = folder.display();
     match error {
-        ArchiveError::Log(_) => Failure::failed(error.code(), error),
-        ArchiveError::Disk(_) => Failure::failed(error.code(), format_args!("{folder}: {error}")),
+        ArchiveError::Log(_) => Error::failed(error.code(), error),
+        ArchiveError::Disk(_) => Error::failed(error.code(), format_args!("{folder}: {error}")),
         ArchiveError::Missing { .. } => {
-            Failure::not_verified(error.code(), format_args!("{folder}: {error}"))
+            Error::not_verified(error.code(), format_args!("{folder}: {error}"))
         }
-        _ => Failure::not_verified(error.code(), format_args!("{folder}/{error}")),
+        _ => Error::not_verified(error.code(), format_args!("{folder}/{error}")),
     }
 }
 
 /// Turns damage into a finding. An I/O error remains a failure.
-pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
-    match failure.exit {
-        Exit::NotVerified => Finding::new(failure.code, failure.message).into(),
+pub fn to_audit_error(failure: Error) -> AuditError {
+    match failure.kind {
+        ErrorKind::NotVerified => Finding::new(failure.code, failure.message).into(),
         _ => failure.into(),
     }
 }
@@ -125,40 +124,39 @@ impl Gap {
 }
 
 /// Audits an archive.
-pub(crate) async fn audit(
+pub async fn audit(
     policies: &PolicyChain,
     files: &ArchiveFiles,
     scope: Scope,
     services: &Services,
     replayer: Replayer,
-    console: &Console,
-) -> AuditResult<report::AuditReport> {
+    listener: &Listener,
+) -> AuditResult<Audited> {
     let started = Instant::now();
     ChainRules::of_policy(policies.first().text())
-        .map_err(|error| Failure::usage(error.code(), error))?;
+        .map_err(|error| Error::usage(error.code(), error))?;
     let (Some(first), Some(last)) = (files.parts.first(), files.parts.last()) else {
-        return Err(Failure::usage("audit-folder", "the archive has no files").into());
+        return Err(Error::usage("audit-folder", "the archive has no files").into());
     };
     let open = |part| files.open(part, policies).map_err(to_audit_error);
     let certified = witnessed(policies, open(*last)?.certificate());
     let from = scope.from.max(first.first);
     if from > 1 && matches!(replayer, Replayer::Instance(_)) {
         let message = format!("an instance cannot start at entry {from}");
-        return Err(Failure::usage("audit-from", message).into());
+        return Err(Error::usage("audit-from", message).into());
     }
     let mut walk =
         LogWalk::new(policies, certified.head, Scope { from, ..scope }, services, replayer)?;
     walk.start_after(open(*first)?.start_frontier().clone());
-    let bar = console.progress_bar(certified.head.size, super::walk::PROGRESS_TEMPLATE);
-    bar.set_position(first.first);
-    if let Err(error) = check_files(files, &mut walk, policies, from, &bar).await {
+    listener.tell(Event::Began { size: certified.head.size, first: first.first });
+    if let Err(error) = check_files(files, &mut walk, policies, from, listener).await {
         return Err(walk.first_defect(error));
     }
-    bar.finish_and_clear();
+    listener.tell(Event::Ended);
     let summary = walk.finish()?;
     let count = files.parts.len();
     let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
-    Ok(report::AuditReport::new(policies, &certified, summary, notes, started.elapsed()))
+    Ok(Audited { certified, summary, notes, elapsed: started.elapsed() })
 }
 
 async fn check_files(
@@ -166,7 +164,7 @@ async fn check_files(
     walk: &mut LogWalk<'_>,
     policies: &PolicyChain,
     from: u64,
-    bar: &ProgressBar,
+    listener: &Listener,
 ) -> AuditResult<()> {
     let mut gap = Gap::default();
     for part in &files.parts {
@@ -191,9 +189,9 @@ async fn check_files(
                 gap.close(from)?;
             }
             walk.check_entry(item.entry, item.exchange).await?;
-            bar.inc(1);
+            listener.tell(Event::Checked);
         }
-        let head = super::evidence::SlotProof::Head(archived.certificate().head);
+        let head = crate::evidence::SlotProof::Head(archived.certificate().head);
         walk.close_slot(Some(head), engine)?;
         walk.discard_tiles();
     }

@@ -16,7 +16,7 @@ use std::{
 
 /// An underlying folder, plus the writes that are kept in memory.
 #[derive(Clone, Debug)]
-pub(crate) struct Overlay {
+pub struct Overlay {
     base: FileDisk,
     files: Arc<Mutex<BTreeMap<String, OverlayFile>>>,
 }
@@ -112,7 +112,7 @@ impl Disk for Overlay {
 }
 
 /// Opens the log and the snapshots of a data folder or a backup without changing them.
-pub(crate) fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay>, DiskError> {
+pub fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay>, DiskError> {
     let open = |name: &str| {
         let path = dir.join(name);
         if !path.is_dir() {

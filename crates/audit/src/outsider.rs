@@ -3,13 +3,13 @@
 //! The backup's supplier chooses the first version and `replay.toml`. The responses must be equal
 //! under whatever it chooses, and the report names that version.
 
-use super::{
+use crate::{
+    Error, Listener,
     folder::DataFolder,
     program::{OwnedProgram, TemporaryFolder},
     summary::Beginning,
     upstream::FreshInstance,
 };
-use crate::{Console, Failure, notices::notice_board};
 use quorate_config::MembershipConfig;
 use quorate_crypto::CommonSecret;
 use quorate_host::{
@@ -32,19 +32,18 @@ const WAIT_MIN: Duration = Duration::from_secs(60);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// What an outside auditor has.
-pub(crate) struct Outsider<'a> {
-    pub(crate) backup: &'a Path,
-    pub(crate) secrets: &'a [PathBuf],
-    pub(crate) policies: &'a PolicyChain,
+pub struct Outsider<'a> {
+    /// A replica's backup.
+    pub backup: &'a Path,
+    /// The files with the chain's common secrets.
+    pub secrets: &'a [PathBuf],
+    /// The trusted policy, with its successors.
+    pub policies: &'a PolicyChain,
 }
 
 impl Outsider<'_> {
     /// Returns an instance that executes the backup's log, from a signed state if that is pruned.
-    pub(crate) fn instance(
-        &self,
-        log: &DataFolder,
-        console: &Console,
-    ) -> Result<FreshInstance, Failure> {
+    pub fn instance(&self, log: &DataFolder, listener: &Listener) -> Result<FreshInstance, Error> {
         let (settings, store) = (self.settings()?, versions_in(self.backup));
         let states = log.backup_states(self.backup, self.policies)?;
         // A member that has joined later may know only the first version's name.
@@ -58,7 +57,7 @@ impl Outsider<'_> {
         let secrets = self.store_secrets(&settings, &folder.path().join("secrets"))?;
         let epochs = later_epochs(self.policies, &settings, &secrets)?;
         let waits = settings.waits.clone().unwrap_or_default();
-        let mut plan = self.plan(first, &waits, folder.path(), console);
+        let mut plan = self.plan(first, &waits, folder.path(), listener);
         plan.checkpoint_entries = settings.checkpoint_entries;
         if settings.has_shares {
             let agreed = AgreedValues::at_genesis(secrets.folder_of(None), log.genesis_time()?.0);
@@ -66,7 +65,7 @@ impl Outsider<'_> {
         }
         let start_timeout = plan.start_timeout;
         let program = ReplayProgram::of_audited(plan, store, first, state.as_ref())
-            .map_err(super::program::failed)?;
+            .map_err(crate::program::failed)?;
         let owned = OwnedProgram::new(program, folder, start_timeout, secrets.lack());
 
         let beginning = match &state {
@@ -85,37 +84,37 @@ impl Outsider<'_> {
         FreshInstance::of_backup(owned, beginning, rules, self.policies)
     }
 
-    fn settings(&self) -> Result<ReplaySettings, Failure> {
+    fn settings(&self) -> Result<ReplaySettings, Error> {
         let noted = ReplaySettings::read(self.backup);
         noted
-            .map_err(|error| Failure::not_verified("backup-damaged", error))?
+            .map_err(|error| Error::not_verified("backup-damaged", error))?
             .ok_or_else(|| self.lacks("replay.toml"))
     }
 
-    fn lacks(&self, file: &str) -> Failure {
-        Failure::usage("audit-folder", format_args!("{} has no {file}", self.backup.display()))
+    fn lacks(&self, file: &str) -> Error {
+        Error::usage("audit-folder", format_args!("{} has no {file}", self.backup.display()))
             .hint("--secret needs a program's backup, from `quorate snapshot` of 0.6.0 or later")
     }
 
     /// Copies each secret into a folder that is named after its hash.
-    fn store_secrets(&self, settings: &ReplaySettings, root: &Path) -> Result<Secrets, Failure> {
+    fn store_secrets(&self, settings: &ReplaySettings, root: &Path) -> Result<Secrets, Error> {
         let configs = membership_configs(self.policies)?;
         let mut named: Vec<String> = configs.into_iter().filter_map(|later| later.secret).collect();
         named.splice(..0, settings.secret.clone());
         named.dedup();
         for path in self.secrets {
-            let unusable = |error: quorate_crypto::KeyError| Failure::usage(error.code(), error);
+            let unusable = |error: quorate_crypto::KeyError| Error::usage(error.code(), error);
             let secret = CommonSecret::read_file(path.clone()).map_err(unusable)?;
             let hash = secret.hash().to_string();
             if named.is_empty() {
                 named.push(hash.clone());
             } else if !named.contains(&hash) {
                 let message = format!("{} is no secret of this backup's chain", path.display());
-                return Err(Failure::usage("agreed-secret", message));
+                return Err(Error::usage("agreed-secret", message));
             }
             let folder = root.join(hash);
             if !folder.exists() {
-                fs::create_dir_all(&folder).map_err(|error| Failure::file(&folder, &error))?;
+                fs::create_dir_all(&folder).map_err(|error| Error::file(&folder, &error))?;
                 secret.create(&folder).map_err(unusable)?;
             }
         }
@@ -128,7 +127,7 @@ impl Outsider<'_> {
         first: Digest,
         waits: &ProgramWaits,
         own: &Path,
-        console: &Console,
+        listener: &Listener,
     ) -> ProgramPlan {
         let line = versions_in(self.backup).folder(&first).join("line");
         let command = fs::read_to_string(line).unwrap_or_default();
@@ -136,7 +135,7 @@ impl Outsider<'_> {
         let wait = bounded(waits.start_wait_ms.unwrap_or(0), Duration::ZERO);
         let timeout = bounded(waits.save_timeout_ms.unwrap_or(0), WAIT_MIN);
         ProgramPlan {
-            notices: notice_board(Preamble::of(&command).has(Mechanism::Trace), console),
+            notices: listener.notice_board(Preamble::of(&command).has(Mechanism::Trace)),
             command,
             number: 0,
             files: None,
@@ -166,8 +165,8 @@ fn bounded(milliseconds: u64, least: Duration) -> Duration {
     Duration::from_millis(milliseconds).clamp(least, WAIT_MAX)
 }
 
-fn membership_configs(policies: &PolicyChain) -> Result<Vec<MembershipConfig>, Failure> {
-    MembershipConfig::all(policies).map_err(|error| Failure::usage(error.code(), error))
+fn membership_configs(policies: &PolicyChain) -> Result<Vec<MembershipConfig>, Error> {
+    MembershipConfig::all(policies).map_err(|error| Error::usage(error.code(), error))
 }
 
 /// The auditor's copies of the common secrets.
@@ -184,13 +183,13 @@ impl Secrets {
     }
 
     /// Returns the failure for a start without the secret that it needs.
-    fn lack(&self) -> Failure {
+    fn lack(&self) -> Error {
         let mut numbers = (1..).zip(&self.named);
         let lacking = numbers.find(|(_, hash)| !self.root.join(hash).exists());
         let (number, count) = (lacking.map_or(1, |(number, _)| number), self.named.len().max(1));
         let message =
             format!("the program needs a missing secret, such as number {number} of {count}");
-        Failure::usage("agreed-secret", message)
+        Error::usage("agreed-secret", message)
             .hint("pass each common.key from a member's keys/ and keys/secret-*/ with --secret")
     }
 }
@@ -199,7 +198,7 @@ fn later_epochs(
     policies: &PolicyChain,
     settings: &ReplaySettings,
     secrets: &Secrets,
-) -> Result<LaterEpochs, Failure> {
+) -> Result<LaterEpochs, Error> {
     let listed =
         policies.later().zip(membership_configs(policies)?).map(|((first, policy), config)| {
             LaterEpoch {

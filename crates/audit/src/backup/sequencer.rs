@@ -5,7 +5,7 @@
 //! and restores only what it has signed.
 
 use super::{BackupKind, ManifestFile, check_files, list_files, read_manifest, write_manifest};
-use crate::Failure;
+use crate::Error;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::SequencerConfig;
 use quorate_crypto::{Domain, SecretKey};
@@ -18,7 +18,7 @@ use std::{fmt, path::Path};
 /// The contents of `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct SequencerManifest {
+pub struct SequencerManifest {
     format: String,
     origin: String,
     /// The sequencer's position in the policy.
@@ -55,12 +55,12 @@ impl fmt::Display for SequencerManifest {
 
 impl SequencerManifest {
     /// Lists the files in `dir`, signs the list, and writes it as the backup's last file.
-    pub(crate) fn write(
+    pub fn write(
         dir: &Path,
         config: &SequencerConfig,
         seal: &SecretKey,
         copied: Copied,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let mut manifest = Self {
             format: BackupKind::Sequencer.format().to_owned(),
             origin: config.policy.origin_text().to_owned(),
@@ -77,20 +77,20 @@ impl SequencerManifest {
     }
 
     /// Reads the manifest, and checks that this sequencer wrote exactly these files.
-    pub(crate) fn read_and_check(dir: &Path, config: &SequencerConfig) -> Result<Self, Failure> {
+    pub fn read_and_check(dir: &Path, config: &SequencerConfig) -> Result<Self, Error> {
         let manifest: Self = read_manifest(dir, BackupKind::Sequencer)?;
         super::check_origin(&manifest.origin, &config.policy)?;
         if manifest.sequencer != config.me {
             let message =
                 format!("the backup belongs to s{}, not to s{}", manifest.sequencer, config.me);
-            return Err(Failure::usage("backup-other-member", message)
+            return Err(Error::usage("backup-other-member", message)
                 .hint("without a backup, the sequencer fetches the state from the replicas"));
         }
         let key = config.sequencers.all[usize::from(config.me)].key;
         let signature = STANDARD.decode(&manifest.signature).ok().and_then(|it| it.try_into().ok());
         if !signature.is_some_and(|it| Strict.check(&key, &manifest.statement(), &Signature(it))) {
             let message = "the manifest was changed: it lacks this sequencer's signature";
-            return Err(Failure::not_verified("backup-damaged", message));
+            return Err(Error::not_verified("backup-damaged", message));
         }
         check_files(&manifest.files, &list_files(dir)?)?;
         Ok(manifest)

@@ -1,6 +1,6 @@
 //! Verifies the signatures of logged requests in batches, while the audit reads on.
 
-use super::finding::Finding;
+use crate::finding::Finding;
 use quorate_crypto::{SignedMessage, first_forged};
 use std::{
     panic::resume_unwind,
@@ -12,7 +12,7 @@ const BATCH_SIZE: usize = 512;
 
 /// The signatures that are not verified yet.
 #[derive(Default)]
-pub(super) struct SignatureQueue {
+pub(crate) struct SignatureQueue {
     entries: Vec<u64>,
     waiting: Vec<SignedMessage>,
     /// The previous batch. It yields the first entry with an invalid signature.
@@ -21,13 +21,13 @@ pub(super) struct SignatureQueue {
 
 impl SignatureQueue {
     /// Adds an entry's signature. It may fail for an earlier one.
-    pub(super) fn push(&mut self, entry: u64, signed: SignedMessage) -> Result<(), Finding> {
+    pub(crate) fn push(&mut self, entry: u64, signed: SignedMessage) -> Result<(), Finding> {
         self.entries.push(entry);
         self.waiting.push(signed);
         if self.waiting.len() < BATCH_SIZE { Ok(()) } else { self.start_batch() }
     }
 
-    pub(super) fn finish(&mut self) -> Result<(), Finding> {
+    pub(crate) fn finish(&mut self) -> Result<(), Finding> {
         if !self.waiting.is_empty() {
             self.start_batch()?;
         }

@@ -1,10 +1,10 @@
 //! Audits a sequencer's data folder or backup, without changing it.
 
-use super::finding::{AuditError, AuditResult, Finding};
 use crate::{
-    Failure,
+    Error,
     backup::{Manifest, failure, sequencer::SequencerManifest},
     files,
+    finding::{AuditError, AuditResult, Finding},
     overlay::Overlay,
 };
 use quorate_config::{SequencerConfig, create_service};
@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 /// The report of an audit that found nothing wrong. Its numbers are positions and counts.
 #[derive(Serialize)]
-pub(crate) struct SequencerReport {
+pub struct SequencerReport {
     verified: bool,
     origin: String,
     sequencer: u8,
@@ -58,14 +58,14 @@ impl fmt::Display for SequencerReport {
 const CONFIG_NAMES: [&str; 2] = ["quorate.toml", "sequencer.toml"];
 
 /// Returns the sequencer's configuration that is in a folder or next to it.
-pub(super) fn config_near(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn config_near(dir: &Path) -> Option<PathBuf> {
     let folders = [dir.to_owned(), dir.join("..")];
     let mut files = folders.iter().flat_map(|folder| CONFIG_NAMES.map(|name| folder.join(name)));
     files.find(|file| SequencerConfig::is_sequencer_file(file))
 }
 
 /// A sequencer's configuration, and its data folder or backup.
-pub(crate) struct SequencerFolder {
+pub struct SequencerFolder {
     config: SequencerConfig,
     data: PathBuf,
 }
@@ -73,7 +73,7 @@ pub(crate) struct SequencerFolder {
 impl SequencerFolder {
     /// Returns `None` unless `config`, or else a configuration in or next to `source`, is a
     /// sequencer's.
-    pub(crate) fn find(source: &Path, config: Option<&Path>) -> Result<Option<Self>, Failure> {
+    pub fn find(source: &Path, config: Option<&Path>) -> Result<Option<Self>, Error> {
         // Only replicas have a log.
         if !source.is_dir() || source.join("log").is_dir() || source.join("data/log").is_dir() {
             return Ok(None);
@@ -88,10 +88,11 @@ impl SequencerFolder {
         Ok(Some(Self { config, data }))
     }
 
-    pub(crate) fn audit(self, policy: Policy, services: &Services) -> AuditResult<SequencerReport> {
+    /// Checks the folder against a trusted policy.
+    pub fn audit(self, policy: Policy, services: &Services) -> AuditResult<SequencerReport> {
         let Self { config, data } = self;
         // Merging stops at a recovery, which anybody can sign.
-        let mut trusted = PolicyChain::of(policy.clone()).map_err(Failure::from)?;
+        let mut trusted = PolicyChain::of(policy.clone()).map_err(Error::from)?;
         if trusted.merge(&config.policies).is_err() || trusted.newest() != config.policies.newest()
         {
             let reason = "the sequencer's policy is not the trusted one";
@@ -105,7 +106,7 @@ impl SequencerFolder {
             Some(program) => Executor::for_program(program.rules.coverage.clone(), name),
             None => create_service(&config.service, services)
                 .map(|service| Executor::new(service, name))
-                .map_err(|error| Failure::usage(error.code(), error))?,
+                .map_err(|error| Error::usage(error.code(), error))?,
         };
         let executor = executor.under(&policy);
         let mut read = read_folder(&data, owner(&config));
@@ -139,11 +140,11 @@ fn code_of(defect: &AuditDefect) -> &'static str {
 
 /// The log comes first. A running sequencer removes records only once a snapshot covers them.
 fn read_folder(data: &Path, owner: Owner) -> AuditResult<(Checkpoint, Vec<WalRecord>)> {
-    files::check_exists(data)?;
+    data.metadata().map_err(|error| Error::file(data, &error))?;
     let disk = FileDisk::open(data).and_then(Overlay::new);
-    let disk = disk.map_err(|error| Failure::failed(error.code(), error))?;
+    let disk = disk.map_err(|error| Error::failed(error.code(), error))?;
     let log = Wal::open(disk, owner).map_err(|error| match error {
-        WalError::Disk(_) => AuditError::from(Failure::failed(error.code(), error)),
+        WalError::Disk(_) => AuditError::from(Error::failed(error.code(), error)),
         _ => Finding::new(error.code(), error).into(),
     })?;
     let records = log.records.into_iter().map(|it| WalRecord::from_wire(&it.bytes, usize::MAX));
@@ -156,7 +157,7 @@ fn read_folder(data: &Path, owner: Owner) -> AuditResult<(Checkpoint, Vec<WalRec
     }
     if checkpoint.is_none() && records.is_empty() && !Manifest::exists_in(data) {
         let message = format!("{} holds no data of a sequencer", data.display());
-        return Err(Failure::usage("audit-folder", message).into());
+        return Err(Error::usage("audit-folder", message).into());
     }
     Ok((checkpoint.unwrap_or_else(Checkpoint::start), records))
 }

@@ -1,8 +1,7 @@
 //! Checks that a log continues a head that the auditor saw earlier. Otherwise all members together
 //! could return to an old log, and continue from there.
 
-use super::finding::Finding;
-use crate::{Failure, files::read_text};
+use crate::{Error, files::read_text, finding::Finding};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
     Checkpoint, Frontier, MembershipLine, Policy, PolicyChain, Strict, verify_checkpoint,
@@ -13,8 +12,9 @@ use std::path::Path;
 
 /// A head that the log must continue.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct EarlierHead {
-    pub(super) head: Head,
+pub struct EarlierHead {
+    /// Its size and its root.
+    pub head: Head,
     /// The earliest epoch in which it may have been signed.
     epoch: Epoch,
     /// Whether the audited log has this head, once the audit has passed its size.
@@ -35,9 +35,9 @@ struct ReportJson {
 
 impl EarlierHead {
     /// Reads a saved `log/checkpoint`, or the JSON report of an audit.
-    pub(crate) fn read(path: &Path, policies: &PolicyChain) -> Result<Self, Failure> {
+    pub fn read(path: &Path, policies: &PolicyChain) -> Result<Self, Error> {
         Self::parse(&read_text(path)?, policies).map_err(|reason| {
-            Failure::usage("audit-since", format_args!("{} {reason}", path.display()))
+            Error::usage("audit-since", format_args!("{} {reason}", path.display()))
                 .hint("pass a saved log/checkpoint, or what `quorate audit --output json` printed")
         })
     }
@@ -68,18 +68,18 @@ impl EarlierHead {
     }
 
     /// Follows the audited log. It must see every size.
-    pub(super) fn observe(&mut self, log: &Frontier) {
+    pub(crate) fn observe(&mut self, log: &Frontier) {
         if log.size() == self.head.size {
             self.is_met = Some(log.root() == self.head.root);
         }
     }
 
     /// Judges a log of this size, which has passed all other checks.
-    pub(super) fn judge(
+    pub(crate) fn judge(
         &self,
         size: u64,
         policies: &PolicyChain,
-    ) -> super::finding::AuditResult<()> {
+    ) -> crate::finding::AuditResult<()> {
         let earlier = self.head.size;
         let mut reason = match self.is_met {
             Some(true) => return Ok(()),
@@ -88,7 +88,7 @@ impl EarlierHead {
             None => {
                 let message =
                     format!("the archive begins after the earlier head's {earlier} entries");
-                return Err(Failure::usage("audit-since", message).into());
+                return Err(Error::usage("audit-since", message).into());
             }
         };
         let recoveries = policies.proofs().filter(|proof| proof.is_recovery());

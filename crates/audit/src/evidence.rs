@@ -4,7 +4,7 @@ use quorate_proof::{PolicyChain, Witnessed};
 use quorate_types::{Exchange, Head, ReplicaId, StableCertificate};
 
 /// The proof for the end of a slot.
-pub(super) enum SlotProof {
+pub(crate) enum SlotProof {
     /// A tlog-proof text of the slot's last entry.
     Text(String),
     /// The head of a verified certificate.
@@ -12,7 +12,7 @@ pub(super) enum SlotProof {
 }
 
 /// The exchanges of a range of entries.
-pub(super) enum Exchanges {
+pub(crate) enum Exchanges {
     /// One item per entry: its exchange, if it has one and it was wanted.
     Available(Vec<Option<Exchange>>),
     /// The operator does not publish exchanges, for this reason.
@@ -21,7 +21,7 @@ pub(super) enum Exchanges {
 
 impl Exchanges {
     /// Returns the exchange at this position in the range.
-    pub(super) fn get(&self, position: usize) -> Option<Exchange> {
+    pub(crate) fn get(&self, position: usize) -> Option<Exchange> {
         match self {
             Self::Available(exchanges) => exchanges.get(position).cloned().flatten(),
             Self::Withheld(_) => None,
@@ -30,7 +30,7 @@ impl Exchanges {
 }
 
 /// Returns a certificate's head with the names of its signers.
-pub(super) fn witnessed(policies: &PolicyChain, certificate: &StableCertificate) -> Witnessed {
+pub(crate) fn witnessed(policies: &PolicyChain, certificate: &StableCertificate) -> Witnessed {
     let policy = policies.certifying(certificate.head.size);
     let witness_key = |replica: ReplicaId| policy.witnesses().get(replica.position());
     let signers =

@@ -1,4 +1,32 @@
-//! Checks a whole log without trusting any part of it.
+//! Checks a whole log without trusting any part of it, and without changing it.
+//!
+//! # What an audit proves
+//!
+//! The auditor trusts one policy, and that at most f members of each epoch lie. From that:
+//!
+//! 1. **The members agreed on this log.** The policies that follow the trusted one are proven, a
+//!    quorum has signed the newest head, and the entries have exactly that head's Merkle root.
+//! 2. **The requests and responses are those of the entries,** as far as the source supplies them.
+//!    Each has its entry's hash, and each client's signature is valid.
+//! 3. **The log continues an earlier head,** if the auditor has saved one ([`since`]). Otherwise a
+//!    valid log may still be an old one, or another branch after a recovery.
+//!
+//! If the source has every request, an audit also proves these two without trusting any member:
+//!
+//! 4. **The replicas followed their rules.** A replay through their code gives each slot's state
+//!    root, so no request was executed twice, and each decision had its votes.
+//! 5. **The service gives these responses.** A built-in or Rust service runs in that replay. A
+//!    program runs only if the auditor supplies an instance, a configuration or the secret. If it
+//!    begins from a signed state, the earlier responses rest on the f + 1 signers. No entry names a
+//!    program's first version, so the auditor must compare that.
+//!
+//! An audit does not prove that every request was ordered, or that no later head exists. A defect
+//! is a [`finding::Finding`]. Without one, the [`summary`] says which points were checked.
+//!
+//! A [`backup`] is audited like a replica's folder. Its manifest is unsigned, and only finds
+//! accidental damage sooner.
+//!
+//! # Modules
 //!
 //! Each module uses only those after it.
 //!
@@ -6,66 +34,74 @@
 //! |---|---|
 //! | [`archive`] | reads the files of `quorate archive` |
 //! | [`outsider`] | prepares the service's program from a backup alone |
-//! | [`report`] | prints the result |
 //! | [`walk`] | checks each entry |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
-//! | [`shortcut`] | finds signed states for that instance, if it cannot execute the whole log |
-//! | [`program`] | starts that instance, in each version that the log names |
-//! | [`differences`] | collects that instance's differences from the log, and their acceptances |
-//! | [`tiles`] | compares the Merkle tree with the published tiles |
+//! | `shortcut` | finds signed states for that instance, if it cannot execute the whole log |
+//! | `program` | starts that instance, in each version that the log names |
+//! | `differences` | collects that instance's differences from the log, and their acceptances |
+//! | `tiles` | compares the Merkle tree with the published tiles |
 //! | [`source`], [`folder`] | read the log from a gateway, a replica's data folder or a backup |
 //! | [`sequencer`] | checks a sequencer's folder, which has no log |
 //! | [`summary`] | holds what was checked |
-//! | [`exchanges`], [`signatures`] | check the exchange beside an entry, and its signatures |
-//! | [`replay`] | replays the log through the replicas' code, and compares the state roots |
+//! | [`exchanges`], `signatures` | check the exchange beside an entry, and its signatures |
+//! | `replay` | replays the log through the replicas' code, and compares the state roots |
 //! | [`since`] | compares the log with an earlier head |
-//! | [`evidence`], [`finding`] | hold what sources supply, and why an audit ends early |
+//! | `evidence`, [`finding`] | hold what sources supply, and why an audit ends early |
+//! | [`backup`], [`overlay`] | write and check a backup's manifest; open a folder without changing it |
+//! | [`files`], `events`, `error` | read what lies beside a log; inform the caller |
 
-pub(crate) mod archive;
+pub mod archive;
+pub mod backup;
 mod differences;
+mod error;
+mod events;
 mod evidence;
-pub(crate) mod exchanges;
-pub(crate) mod finding;
-pub(crate) mod folder;
-pub(crate) mod outsider;
+pub mod exchanges;
+pub mod files;
+pub mod finding;
+pub mod folder;
+pub mod outsider;
+pub mod overlay;
 mod program;
 mod replay;
-pub(crate) mod report;
-pub(crate) mod sequencer;
+pub mod sequencer;
 mod shortcut;
 mod signatures;
-pub(crate) mod since;
-pub(crate) mod source;
-pub(crate) mod summary;
+pub mod since;
+pub mod source;
+pub mod summary;
 mod tiles;
-pub(crate) mod upstream;
-pub(crate) mod walk;
+pub mod upstream;
+pub mod walk;
 
-use crate::{Console, Failure};
+pub use error::{Error, ErrorKind};
+pub use events::{Event, Listener};
+pub use replay::NotExecuted;
+
 use evidence::Exchanges;
 use finding::{AuditError, AuditResult};
 use folder::DataFolder;
-use indicatif::ProgressBar;
 use quorate_proof::{ChainRules, PolicyChain};
 use quorate_service::Services;
 use source::LogSource;
 use std::{path::Path, time::Instant};
-use walk::{LogWalk, PROGRESS_TEMPLATE, Replayer, Scope};
+use summary::Audited;
+use walk::{LogWalk, Replayer, Scope};
 
 /// Audits a data folder or a backup against a trusted policy, and executes all requests again.
-pub(crate) async fn audit_folder(
+pub async fn audit_folder(
     dir: &Path,
     policies: &PolicyChain,
     services: &Services,
     service: Option<&str>,
-    console: &Console,
-) -> Result<(), Failure> {
+    listener: &Listener,
+) -> Result<(), Error> {
     let audited = async {
         let mut source =
             LogSource::Folder(Box::new(DataFolder::open(dir.to_owned(), policies.first())?));
         let policies = &source.extended(policies.clone()).await?;
         let replayer = Replayer::Service(service.map(str::to_owned));
-        audit(policies, &mut source, Scope::default(), services, replayer, console).await
+        audit(policies, &mut source, Scope::default(), services, replayer, listener).await
     };
     match audited.await {
         Ok(_) => Ok(()),
@@ -75,17 +111,17 @@ pub(crate) async fn audit_folder(
 }
 
 /// Audits the log of a source.
-pub(crate) async fn audit(
+pub async fn audit(
     policies: &PolicyChain,
     source: &mut LogSource,
     scope: Scope,
     services: &Services,
     replayer: Replayer,
-    console: &Console,
-) -> AuditResult<report::AuditReport> {
+    listener: &Listener,
+) -> AuditResult<Audited> {
     let started = Instant::now();
     ChainRules::of_policy(policies.first().text())
-        .map_err(|error| Failure::usage(error.code(), error))?;
+        .map_err(|error| Error::usage(error.code(), error))?;
     let certified = source.head(policies).await?;
     let replayer = match replayer {
         Replayer::Service(None) => Replayer::Service(source.service().await),
@@ -95,17 +131,18 @@ pub(crate) async fn audit(
     if let Some(head) = source.snapshot_head(policies)? {
         walk.expect_head(&head, head.size.saturating_sub(1))?;
     }
-    let bar = console.progress_bar(certified.head.size, PROGRESS_TEMPLATE);
+    listener.tell(Event::Began { size: certified.head.size, first: 0 });
     walk.skip_exchanges(source.pruned())?;
     while walk.next_index() < certified.head.size {
-        let checked = check_bundle(source, &mut walk, policies, certified.head.size, &bar).await;
+        let checked =
+            check_bundle(source, &mut walk, policies, certified.head.size, listener).await;
         if let Err(error) = checked {
             return Err(walk.first_defect(error));
         }
     }
-    bar.finish_and_clear();
+    listener.tell(Event::Ended);
     let summary = walk.finish()?;
-    Ok(report::AuditReport::new(policies, &certified, summary, source.notes(), started.elapsed()))
+    Ok(Audited { certified, summary, notes: source.notes(), elapsed: started.elapsed() })
 }
 
 /// Checks the entries of one bundle.
@@ -114,7 +151,7 @@ async fn check_bundle(
     walk: &mut LogWalk<'_>,
     policies: &PolicyChain,
     size: u64,
-    bar: &ProgressBar,
+    listener: &Listener,
 ) -> AuditResult<()> {
     /// How many exchanges are in memory at once.
     const EXCHANGES_MAX: usize = 32;
@@ -136,7 +173,7 @@ async fn check_bundle(
                 close_slot(source, walk, policies).await?;
             }
             walk.check_entry(entry.clone(), exchanges.get(position)).await?;
-            bar.inc(1);
+            listener.tell(Event::Checked);
         }
     }
     if walk.next_index() == size {

@@ -1,10 +1,10 @@
 //! The report of an audit that found nothing wrong.
 
-use super::summary::{Beginning, WalkSummary};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_proof::{MembershipLine, PolicyChain, Witnessed, digest_value, receipt::layer_members};
+use quorate_audit::summary::{Audited, Beginning, WalkSummary};
+use quorate_proof::{MembershipLine, PolicyChain, digest_value, receipt::layer_members};
 use serde::Serialize;
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 /// The report, which is printed as JSON or as text.
 #[derive(Serialize)]
@@ -60,13 +60,8 @@ pub(crate) struct AuditReport {
 
 impl AuditReport {
     /// Builds the report for a log with this certified head.
-    pub(super) fn new(
-        policies: &PolicyChain,
-        certified: &Witnessed,
-        summary: WalkSummary,
-        mut notes: Vec<String>,
-        elapsed: Duration,
-    ) -> Self {
+    pub(crate) fn new(policies: &PolicyChain, audited: Audited) -> Self {
+        let Audited { certified, summary, mut notes, elapsed } = audited;
         let (policy, epoch_ended) = (
             policies.covering(certified.head.size),
             certified.head.size <= policies.first_index().0,

@@ -1,8 +1,10 @@
 //! Collects the responses of an audit's instance that differ from the log, until the log shows that
 //! operators accepted them.
 
-use super::finding::{AuditResult, Finding};
-use crate::Failure;
+use crate::{
+    Error,
+    finding::{AuditResult, Finding},
+};
 use quorate_proof::PolicyChain;
 use quorate_replica::{
     acceptance::Acceptances,
@@ -18,32 +20,32 @@ const LISTED_MAX: usize = 20;
 
 /// The differences found so far. An acceptance follows the entries that it covers, so the verdict
 /// must wait for the end of the log.
-pub(super) struct Differences {
+pub(crate) struct Differences {
     acceptances: Acceptances,
     /// The differences that are not accepted yet, with their requests' methods and paths.
     pending: Vec<(Difference, Request)>,
     /// How many differences a quorum has accepted.
-    pub(super) accepted: u64,
+    pub(crate) accepted: u64,
 }
 
 impl Differences {
-    pub(super) fn new(policies: &PolicyChain) -> Self {
+    pub(crate) fn new(policies: &PolicyChain) -> Self {
         Self { acceptances: Acceptances::of_chain(policies), pending: Vec::new(), accepted: 0 }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// Records a difference. Fails if too many are pending.
-    pub(super) fn add(&mut self, difference: Difference, request: &Request) -> AuditResult<()> {
+    pub(crate) fn add(&mut self, difference: Difference, request: &Request) -> AuditResult<()> {
         let request = Request { body: Default::default(), fields: Vec::new(), ..request.clone() };
         self.pending.push((difference, request));
         if self.pending.len() > PENDING_MAX { self.check_all_accepted() } else { Ok(()) }
     }
 
     /// Drops the differences that this entry accepts, if it is an acceptance.
-    pub(super) fn observe(&mut self, entry: Index, exchange: &Exchange) {
+    pub(crate) fn observe(&mut self, entry: Index, exchange: &Exchange) {
         if self.acceptances.read(entry, exchange) {
             let (before, acceptances) = (self.pending.len(), &self.acceptances);
             self.pending
@@ -53,18 +55,18 @@ impl Differences {
     }
 
     /// Fails with the first difference that is not accepted.
-    pub(super) fn check_all_accepted(&self) -> AuditResult<()> {
+    pub(crate) fn check_all_accepted(&self) -> AuditResult<()> {
         let Some((difference, _)) = self.pending.first() else { return Ok(()) };
         // A failed instance says nothing about the log.
         if difference.parts == Parts::NO_ANSWER {
             let message = format!("entry {}: {}", difference.entry, difference.detail);
-            return Err(Failure::failed("audit-upstream", message).into());
+            return Err(Error::failed("audit-upstream", message).into());
         }
         Err(finding(difference).into())
     }
 
     /// Returns the first response from this entry on that differs.
-    pub(super) fn first_since(&self, first: Index) -> Option<Finding> {
+    pub(crate) fn first_since(&self, first: Index) -> Option<Finding> {
         let mut differences = self.pending.iter().map(|(difference, _)| difference);
         differences.find(|one| one.entry >= first && one.parts != Parts::NO_ANSWER).map(finding)
     }
@@ -76,7 +78,7 @@ fn finding(Difference { entry, detail, .. }: &Difference) -> Finding {
 }
 
 /// Describes the acceptances in a log, as notes for the report.
-pub(super) fn notes(acceptances: &Acceptances) -> Vec<String> {
+pub(crate) fn notes(acceptances: &Acceptances) -> Vec<String> {
     let mut all: Vec<_> = acceptances.all().collect();
     all.sort_by_key(|(_, entry, _)| *entry);
     let listed = all.iter().take(LISTED_MAX).map(|(replica, entry, scope)| {
