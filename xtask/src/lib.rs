@@ -62,10 +62,6 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn asks_for_help(arguments: &[String]) -> bool {
-    arguments.iter().any(|argument| argument == "--help" || argument == "-h")
-}
-
 /// Prints an error in the arguments, followed by the help text, and returns exit code 2.
 fn usage_error(error: &str, help: &str) -> ExitCode {
     eprintln!("{error}\n\n{help}");

@@ -8,7 +8,8 @@ mod cell;
 mod options;
 
 use cell::{Cell, Programs};
-use options::{HELP, Options};
+use clap::Parser as _;
+use options::Options;
 use std::{
     collections::BTreeSet,
     fs::{self, OpenOptions},
@@ -36,14 +37,7 @@ enum Plan<'a> {
 
 /// Runs `cargo xtask situations`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    if crate::asks_for_help(arguments) {
-        println!("{HELP}");
-        return ExitCode::SUCCESS;
-    }
-    match Options::parse(arguments) {
-        Ok(options) => crate::exit_code("situations", execute(&options)),
-        Err(error) => crate::usage_error(&error, HELP),
-    }
+    crate::exit_code("situations", execute(&Options::parse_from(arguments)))
 }
 
 fn execute(options: &Options) -> Result<(), String> {

@@ -896,7 +896,7 @@ impl<D: Disk> Restorer<D> {
                     if entry.next_call().is_some() { self.program.as_mut() } else { None };
                 if let Some(program) = &mut program {
                     let prepared = program.prepare_call(&mut self.instance).await;
-                    prepared.inspect_err(|_| _ = self.metrics.failures.inc())?;
+                    prepared.inspect_err(|_error| self.metrics.failures.inc())?;
                 }
                 let process = program.map(|program| &mut program.process);
                 let answers = &mut self.batch_answers;

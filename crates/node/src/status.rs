@@ -24,11 +24,11 @@ use crate::{
         disk_watch::DiskWatch, evidence::Evidence, reachability::Reachability, readiness::Readiness,
     },
 };
-use prometheus_client::metrics::counter::Counter;
 use quorate_gateway::{DivergentReplica, Problem, Timing};
 use quorate_host::{InstanceMetrics, InstanceState};
 use quorate_protocol::{Accusation, dqbft::LaneStatus};
 use quorate_replica::{Comparison, ReplicaStatus};
+use quorate_system::metrics::Counter;
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
 use serde_json::json;

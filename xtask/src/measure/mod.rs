@@ -33,14 +33,13 @@ mod table;
 mod usage;
 mod writers;
 
-use options::{COMMON, Flag, Options};
+use clap::Command;
+use options::{COMMON, Options};
 use runner::Runner;
-use scenarios::{SCENARIOS, Scenario};
+use scenarios::SCENARIOS;
 use std::{env, process::ExitCode};
 
-const USAGE: &str = "\
-cargo xtask measure SCENARIO [OPTIONS]
-
+const ABOUT: &str = "\
 Prints Markdown tables with the median of all rounds. Fails if Quorate leaves a request unanswered.
 Run it from the root of the repository, on an idle machine.
 
@@ -51,25 +50,25 @@ connections down to a multiple of the nodes that it connects to.";
 
 /// Runs the scenario that the first argument names.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    let name = arguments.first().map_or("--help", String::as_str);
-    let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
-    if arguments.is_empty() || crate::asks_for_help(arguments) {
-        println!("{}", help(scenario.map_or(&SCENARIOS, std::slice::from_ref)));
-        return ExitCode::SUCCESS;
+    let matches = command(|name| env::var(name).ok()).get_matches_from(arguments);
+    for scenario in &SCENARIOS {
+        if let Some(given) = matches.subcommand_matches(scenario.name) {
+            return crate::exit_code(scenario.name, Runner::run(scenario, Options::of(given)));
+        }
     }
-    let Some(scenario) = scenario else {
-        return crate::usage_error(&format!("unknown scenario `{name}`"), &help(&SCENARIOS));
-    };
-    match Options::parse(scenario.flags, &arguments[1..], |name| env::var(name).ok()) {
-        Ok(options) => crate::exit_code(name, Runner::run(scenario, options)),
-        Err(error) => crate::usage_error(&error, &help(std::slice::from_ref(scenario))),
-    }
+    ExitCode::from(2)
 }
 
-fn help(scenarios: &[Scenario]) -> String {
-    let lines = |flags: &[Flag]| flags.iter().map(Flag::help).collect::<String>();
-    let sections = scenarios.iter().map(|scenario| {
-        format!("{}: {}\n{}\n", scenario.name, scenario.about, lines(scenario.flags))
+/// Returns the parser. A flag overrides its variable in `environment`, which overrides the default.
+fn command(environment: impl Fn(&str) -> Option<String>) -> Command {
+    let scenarios = SCENARIOS.iter().map(|scenario| {
+        let flags = scenario.flags.iter().chain(&COMMON).map(|flag| flag.argument(&environment));
+        Command::new(scenario.name).about(scenario.about).args(flags)
     });
-    format!("{USAGE}\n\n{}every scenario:\n{}", sections.collect::<String>(), lines(&COMMON))
+    Command::new("cargo xtask measure")
+        .about(ABOUT)
+        .no_binary_name(true)
+        .args_override_self(true)
+        .arg_required_else_help(true)
+        .subcommands(scenarios)
 }

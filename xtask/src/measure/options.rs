@@ -1,5 +1,6 @@
 //! The flags of a scenario, and the environment variables that set their defaults.
 
+use clap::{Arg, ArgAction, ArgMatches};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -54,73 +55,54 @@ impl Flag {
         Self { name, kind, default, about }
     }
 
-    /// Returns the flag's line in the help text.
-    pub(super) fn help(&self) -> String {
-        let placeholder = match self.kind {
-            Kind::Switch => "",
-            Kind::AtLeast(_) => "N",
-            Kind::Numbers => "N,..",
-            Kind::Text => "TEXT",
-        };
-        let mut line = format!("  {:<20}{}", format!("--{} {placeholder}", self.name), self.about);
-        if !self.default.is_empty() {
-            line += &format!(" [default: {}]", self.default);
-        }
+    /// Returns the flag for the parser, with the default that `environment` may have replaced.
+    pub(super) fn argument(&self, environment: impl Fn(&str) -> Option<String>) -> Arg {
+        let flag = *self;
+        let mut argument = Arg::new(self.name).long(self.name).help(self.about);
         if let Some(variable) = self.variable() {
-            line += &format!(" [${variable}]");
+            argument = argument.help(format!("{} [${variable}]", self.about));
         }
-        line + "\n"
+        let replaced = self.variable().and_then(environment).filter(|value| !value.is_empty());
+        let default = replaced.unwrap_or_else(|| self.default.to_owned());
+        if !default.is_empty() {
+            argument = argument.default_value(&*default.leak());
+        }
+        argument = argument.value_parser(move |value: &str| flag.check(value));
+        match self.kind {
+            Kind::Switch => argument.action(ArgAction::Set).num_args(0).default_missing_value("on"),
+            Kind::AtLeast(_) => argument.value_name("N"),
+            Kind::Numbers => argument.value_name("N,.."),
+            Kind::Text => argument.value_name("TEXT"),
+        }
     }
 
     fn variable(&self) -> Option<&'static str> {
         VARIABLES.iter().find(|(name, _)| *name == self.name).map(|(_, variable)| *variable)
     }
 
-    fn check(&self, value: &str) -> Result<(), String> {
+    fn check(&self, value: &str) -> Result<String, String> {
         let is_at_least = |text: &str, min| text.parse::<u64>().is_ok_and(|number| number >= min);
         let expected = match self.kind {
             Kind::AtLeast(min) if !is_at_least(value, min) => format!("a number of {min} or more"),
             Kind::Numbers if !split(value).all(|item| is_at_least(item, 1)) => {
                 "a list of numbers above 0".to_owned()
             }
-            _ => return Ok(()),
+            _ if value.is_empty() => "a value".to_owned(),
+            _ => return Ok(value.to_owned()),
         };
-        Err(format!("--{} needs {expected}, not `{value}`", self.name))
+        Err(format!("it needs {expected}"))
     }
 }
 
 /// The checked value of each flag that has one.
 #[derive(Debug)]
-pub(super) struct Options(BTreeMap<&'static str, String>);
+pub(super) struct Options(BTreeMap<String, String>);
 
 impl Options {
-    /// Parses `arguments`. A flag overrides its environment variable, which overrides the default.
-    pub(super) fn parse(
-        flags: &[Flag],
-        arguments: &[String],
-        environment: impl Fn(&str) -> Option<String>,
-    ) -> Result<Self, String> {
-        let flags = [flags, &COMMON].concat();
-        let mut values = BTreeMap::new();
-        for flag in &flags {
-            let value = flag.variable().and_then(&environment).filter(|value| !value.is_empty());
-            values.insert(flag.name, value.unwrap_or_else(|| flag.default.to_owned()));
-        }
-        let mut arguments = arguments.iter();
-        while let Some(argument) = arguments.next() {
-            let flag = flags.iter().find(|flag| argument.strip_prefix("--") == Some(flag.name));
-            let flag = flag.ok_or(format!("unknown option {argument}"))?;
-            let value = match flag.kind {
-                Kind::Switch => Some("on"),
-                _ => arguments.next().map(String::as_str).filter(|value| !value.is_empty()),
-            };
-            values.insert(flag.name, value.ok_or(format!("{argument} needs a value"))?.to_owned());
-        }
-        values.retain(|_, value| !value.is_empty());
-        for flag in &flags {
-            values.get(flag.name).map_or(Ok(()), |value| flag.check(value))?;
-        }
-        Ok(Self(values))
+    /// Collects the values that the parser has found.
+    pub(super) fn of(matches: &ArgMatches) -> Self {
+        let named = |name: &str| Some((name.to_owned(), matches.get_one::<String>(name)?.clone()));
+        Self(matches.ids().filter_map(|id| named(id.as_str())).collect())
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
@@ -156,12 +138,20 @@ fn split(list: &str) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::SCENARIOS, *};
+    use super::{
+        super::{SCENARIOS, command},
+        *,
+    };
 
-    fn parse(line: &str) -> Result<Options, String> {
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+    fn parse_for(scenario: &str, line: &str) -> Result<Options, clap::Error> {
         let environment = |name: &str| (name == "CONNECTIONS").then(|| "1 8".to_owned());
-        Options::parse(SCENARIOS[0].flags, &arguments, environment)
+        let arguments = [scenario].into_iter().chain(line.split_whitespace());
+        let matches = command(environment).try_get_matches_from(arguments)?;
+        Ok(Options::of(matches.subcommand_matches(scenario).unwrap()))
+    }
+
+    fn parse(line: &str) -> Result<Options, clap::Error> {
+        parse_for(SCENARIOS[0].name, line)
     }
 
     #[test]
@@ -182,10 +172,9 @@ mod tests {
 
     #[test]
     fn every_scenario_has_valid_defaults_and_takes_rounds_and_seconds() {
-        let arguments = ["--rounds", "1", "--seconds", "1"].map(str::to_owned);
         for scenario in &SCENARIOS {
-            for arguments in [&[], &arguments[..]] {
-                let options = Options::parse(scenario.flags, arguments, |_| None);
+            for line in ["", "--rounds 1 --seconds 1"] {
+                let options = parse_for(scenario.name, line);
                 assert!(options.is_ok(), "{}: {options:?}", scenario.name);
             }
         }

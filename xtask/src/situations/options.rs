@@ -1,89 +1,67 @@
 //! Parses the command line, and selects the cells to run.
 
 use super::cell::Cell;
+use clap::{Parser, value_parser};
 use std::path::PathBuf;
 
-pub(super) const HELP: &str = "\
-cargo xtask situations [OPTIONS]
-
-Takes real processes through situations in every mode; docs/internals/testing.md describes them.
-Without options, it runs a sample that covers every situation.
-
-  --every-mode       the sample, and one cell of each mode
-  --all              the whole matrix
-  --mode NAME,..     all cells of these modes
-  --situation NAME,..  all cells of these situations
-  --resume           skip the cells that passed in the last run
-  --list             list the selected cells without running them
-  --jobs N           how many cells run at a time, up to 5 [default: 3]
-  --required         fail instead of skipping if a program or the permission to mount is missing
-  --binary PATH      the `quorate` to test [default: the one that is built with the tests]
-  --older PATH       an earlier release, which writes the data for `upgrade` in every mode
-  --store            with --older: keep that data in crates/cli/testdata/stored
-  --tests PATH       the integration tests of quorate-cli, if they are already built
-  --port N           the first of 400 free ports [default: 26000]
-  --dir DIR          the directory for results and output [default: target/situations]";
-
 /// Each job has 20 ports, and the next kind of listener starts 100 ports higher.
-const JOBS_MAX: u16 = 5;
+const JOBS_MAX: i64 = 5;
 
-#[derive(Debug, Default)]
+/// Takes real processes through situations in every mode; docs/internals/testing.md describes them.
+/// Without options, it runs a sample that covers every situation.
+#[derive(Debug, Parser)]
+#[command(name = "cargo xtask situations", no_binary_name = true, args_override_self = true)]
 pub(super) struct Options {
-    all: bool,
+    /// The sample, and one cell of each mode
+    #[arg(long)]
     every_mode: bool,
+    /// The whole matrix
+    #[arg(long)]
+    all: bool,
+    /// All cells of these modes
+    #[arg(long = "mode", value_name = "NAME", value_delimiter = ',')]
     modes: Vec<String>,
+    /// All cells of these situations
+    #[arg(long = "situation", value_name = "NAME", value_delimiter = ',')]
     situations: Vec<String>,
+    /// Skip the cells that passed in the last run
+    #[arg(long)]
     pub(super) resume: bool,
+    /// List the selected cells without running them
+    #[arg(long)]
     pub(super) list: bool,
+    /// How many cells run at a time, up to 5
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=JOBS_MAX))]
     pub(super) jobs: u16,
+    /// Fail instead of skipping if a program or the permission to mount is missing
+    #[arg(long)]
     pub(super) required: bool,
+    /// The `quorate` to test, instead of the one that is built with the tests
+    #[arg(long, value_parser = existing_file)]
     pub(super) binary: Option<PathBuf>,
+    /// An earlier release, which writes the data for `upgrade` in every mode
+    #[arg(long, value_parser = existing_file)]
     pub(super) older: Option<PathBuf>,
+    /// Keep that data in crates/cli/testdata/stored
+    #[arg(long, requires = "older")]
     pub(super) store: bool,
+    /// The integration tests of quorate-cli, if they are already built
+    #[arg(long, value_parser = existing_file)]
     pub(super) tests: Option<PathBuf>,
+    /// The first of 400 free ports
+    #[arg(long, default_value_t = 26_000, value_parser = value_parser!(u16).range(1024..=65_000))]
     pub(super) port: u16,
+    /// The directory for results and output
+    #[arg(long, default_value_os_t = crate::target().join("situations"))]
     pub(super) dir: PathBuf,
 }
 
-impl Options {
-    pub(super) fn parse(arguments: &[String]) -> Result<Self, String> {
-        let dir = crate::target().join("situations");
-        let mut options = Self { jobs: 3, port: 26_000, dir, ..Self::default() };
-        let mut arguments = arguments.iter();
-        while let Some(name) = arguments.next() {
-            let mut value = || arguments.next().ok_or(format!("{name} needs a value"));
-            let number = |text: &String, min: u16, max: u16| {
-                let number = text.parse().ok().filter(|it| (min..=max).contains(it));
-                number.ok_or(format!("{name} needs a number from {min} to {max}"))
-            };
-            let file = |text: &String| {
-                let path = std::fs::canonicalize(text).ok().filter(|path| path.is_file());
-                path.map(Some).ok_or(format!("{name}: {text} is not a file"))
-            };
-            match name.as_str() {
-                "--all" => options.all = true,
-                "--every-mode" => options.every_mode = true,
-                "--mode" => options.modes.extend(value()?.split(',').map(str::to_owned)),
-                "--situation" => options.situations.extend(value()?.split(',').map(str::to_owned)),
-                "--resume" => options.resume = true,
-                "--list" => options.list = true,
-                "--jobs" => options.jobs = number(value()?, 1, JOBS_MAX)?,
-                "--required" => options.required = true,
-                "--binary" => options.binary = file(value()?)?,
-                "--older" => options.older = file(value()?)?,
-                "--store" => options.store = true,
-                "--tests" => options.tests = file(value()?)?,
-                "--port" => options.port = number(value()?, 1024, 65_000)?,
-                "--dir" => options.dir = value()?.into(),
-                _ => return Err(format!("unknown option {name}")),
-            }
-        }
-        if options.store && options.older.is_none() {
-            return Err("--store needs --older".to_owned());
-        }
-        Ok(options)
-    }
+fn existing_file(text: &str) -> Result<PathBuf, String> {
+    let path = std::fs::canonicalize(text).ok().filter(|path| path.is_file());
+    path.ok_or(format!("{text} is not a file"))
+}
 
+impl Options {
     /// Returns the cells that the options select.
     pub(super) fn select(&self, mut cells: Vec<Cell>) -> Result<Vec<Cell>, String> {
         check_names("mode", &self.modes, cells.iter().map(|cell| &cell.mode))?;
@@ -116,11 +94,11 @@ mod tests {
     use super::*;
 
     fn selected(line: &str) -> Result<String, String> {
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+        let options = Options::try_parse_from(line.split_whitespace());
         let in_sample = Cell { sample: true, ..Cell::example("a", "kill") };
         let of_mode = Cell { every_mode: true, ..Cell::example("b", "kill") };
         let cells = vec![in_sample, Cell::example("a", "pause"), of_mode];
-        let cells = Options::parse(&arguments)?.select(cells)?;
+        let cells = options.map_err(|error| error.to_string())?.select(cells)?;
         Ok(cells.iter().map(Cell::name).collect::<Vec<_>>().join(" "))
     }
 

@@ -4,8 +4,8 @@
 //! Docker and Prometheus, if they are installed.
 
 use crate::tree::read;
-use serde_json::{Map, Value};
 use std::collections::BTreeSet;
+use yaml_rust2::{Yaml, YamlLoader};
 
 const UNITS: [&str; 4] = [
     "quorate.service",
@@ -92,92 +92,26 @@ fn the_counter_unit_has_its_own_user_and_does_not_stop_with_the_replica() {
     assert!(["PartOf", "BindsTo", "Requires"].into_iter().all(|key| counter(key).is_empty()));
 }
 
-/// The indentation and the text of a line of YAML.
-type Line<'a> = (usize, &'a str);
-
-/// Parses the subset of YAML that the compose file uses: indented mappings and lists, plain and
-/// quoted scalars, one-line lists, and `{}`. Anything else is an error.
-fn parse_yaml(text: &str) -> Result<Value, String> {
-    let kept = text.lines().filter(|line| {
-        let line = line.trim_start();
-        !line.is_empty() && !line.starts_with('#')
-    });
-    let lines: Vec<Line<'_>> =
-        kept.map(|line| (line.len() - line.trim_start().len(), line.trim())).collect();
-    let mut rest = &lines[..];
-    let value = parse_block(&mut rest, 0)?;
-    match rest.first() {
-        None => Ok(value),
-        Some((_, line)) => Err(format!("unexpected indentation: {line}")),
-    }
-}
-
-fn parse_block(rest: &mut &[Line<'_>], depth: usize) -> Result<Value, String> {
-    let is_list = rest.first().is_some_and(|(_, line)| line.starts_with("- "));
-    let (mut list, mut map) = (Vec::new(), Map::new());
-    while let Some((_, line)) = rest.first().filter(|(indent, _)| *indent == depth) {
-        *rest = &rest[1..];
-        match line.strip_prefix("- ") {
-            Some(item) if is_list => list.push(parse_scalar(item)?),
-            None if !is_list => {
-                let (key, value) = line.split_once(':').ok_or(format!("no key: {line}"))?;
-                let value = match (value.trim(), rest.first()) {
-                    ("", Some((deeper, _))) if *deeper > depth => parse_block(rest, *deeper)?,
-                    (value, _) => parse_scalar(value)?,
-                };
-                if map.insert(key.to_owned(), value).is_some() {
-                    return Err(format!("duplicate key: {key}"));
-                }
-            }
-            _ => return Err(format!("a block mixes list items and keys: {line}")),
-        }
-    }
-    Ok(if is_list { list.into() } else { map.into() })
-}
-
-/// Parses a plain or quoted scalar, `{}`, or a list of quoted scalars.
-fn parse_scalar(text: &str) -> Result<Value, String> {
-    match text.bytes().next() {
-        Some(b'"' | b'[' | b'{') => serde_json::from_str(text).map_err(|e| format!("{text}: {e}")),
-        None => Err("a key without a value".to_owned()),
-        Some(_) if text.contains(": ") || text.contains(['\t', '&', '*', '|', '>', '\'']) => {
-            Err(format!("not a plain scalar: {text}"))
-        }
-        Some(_) => Ok(text.into()),
-    }
-}
-
 #[test]
 fn the_compose_file_runs_four_organisations_on_the_ports_of_init() {
-    let compose = parse_yaml(&read("examples/deploy/compose.yaml")).unwrap();
-    let services = compose["services"].as_object().unwrap();
-    let names: Vec<&str> = services.keys().map(String::as_str).collect();
-    assert_eq!(names, ["client", "r0", "r1", "r2", "r3"]);
+    let documents = YamlLoader::load_from_str(&read("examples/deploy/compose.yaml")).unwrap();
+    let compose = &documents[0];
+    let text = |value: &Yaml| value.as_str().unwrap().to_owned();
+    let names: BTreeSet<_> = compose["services"].as_hash().unwrap().keys().map(text).collect();
+    assert_eq!(Vec::from_iter(names), ["client", "r0", "r1", "r2", "r3"]);
     let mut networks = BTreeSet::new();
     for i in 0..4 {
-        let service = &services[&format!("r{i}")];
-        assert_eq!(service["volumes"][0], format!("./cluster/r{i}:/replica"));
-        assert_eq!(service["command"][2], "/replica/quorate.toml");
+        let service = &compose["services"][format!("r{i}").as_str()];
+        assert_eq!(text(&service["volumes"][0]), format!("./cluster/r{i}:/replica"));
+        assert_eq!(text(&service["command"][2]), "/replica/quorate.toml");
         let port = 7400 + i;
-        assert_eq!(service["ports"][0], format!("127.0.0.1:{port}:{port}"));
-        assert_eq!(service["healthcheck"]["test"][4], format!("http://127.0.0.1:{}", port + 100));
-        assert_eq!(service["networks"][1], "between");
+        assert_eq!(text(&service["ports"][0]), format!("127.0.0.1:{port}:{port}"));
+        let probed = text(&service["healthcheck"]["test"][4]);
+        assert_eq!(probed, format!("http://127.0.0.1:{}", port + 100));
+        assert_eq!(text(&service["networks"][1]), "between");
         let network = service["networks"][0].as_str().unwrap();
         assert!(networks.insert(network), "{network} belongs to two organisations");
-        assert!(compose["networks"].get(network).is_some(), "{network} is not declared");
+        assert!(!compose["networks"][network].is_badvalue(), "{network} is not declared");
     }
-    assert_eq!(compose["networks"]["between"]["internal"], "true");
-}
-
-#[test]
-fn unsupported_yaml_is_refused() {
-    assert_eq!(
-        parse_yaml("a:\n  - b\n  - \"c\"\n").unwrap(),
-        serde_json::json!({ "a": ["b", "c"] })
-    );
-    for invalid in
-        ["a", "a:\n", "a: b\n   c: d\n", "a: b\na: c\n", "a:\n  - b\n  c: d\n", "a: &b c\n"]
-    {
-        assert!(parse_yaml(invalid).is_err(), "{invalid}");
-    }
+    assert_eq!(compose["networks"]["between"]["internal"].as_bool(), Some(true));
 }

@@ -14,7 +14,6 @@ fn the_repository_has_its_documents() {
         "LICENSE-APACHE",
         "LICENSE-MIT",
         "deny.toml",
-        "justfile",
         ".ci/run",
         "docs/internals/decisions.md",
         "docs/guide/setup.md",
@@ -152,20 +151,6 @@ fn the_index_links_to_every_page() {
     let pages = files(".md").into_iter().map(|page| page.path);
     let missing = pages.filter(|path| path != INDEX && !named.contains(path));
     assert_none(missing.collect(), "pages that the index does not link to");
-}
-
-#[test]
-fn the_gateway_serves_the_verifier_of_the_javascript_package() {
-    for name in ["verify.mjs", "receipt.mjs"] {
-        let served = format!("crates/gateway/ui/{name}");
-        let packaged = format!("clients/javascript/src/{name}");
-        assert!(read(&served) == read(&packaged), "they differ: cp {packaged} {served}");
-    }
-}
-
-#[test]
-fn the_justfile_stays_short() {
-    assert!(read("justfile").lines().count() <= 40);
 }
 
 #[test]

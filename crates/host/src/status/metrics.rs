@@ -8,10 +8,10 @@ use super::{
     vote_status::VoteStatus,
 };
 use crate::{CheckpointStatus, DiskMargin, SwitchTime, program::states::StrandedFiles};
-use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
 use quorate_gateway::{Audience, DifferenceStatus, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
+use quorate_system::metrics::Counter;
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
 use std::{

@@ -651,7 +651,7 @@ impl Node {
         let proven = router.forward(group, request, hops, read).await;
         proven
             .map(|it| self.faults.serve(it))
-            .inspect_err(|_| _ = self.status.metrics.forwards_failed.inc())
+            .inspect_err(|_error| self.status.metrics.forwards_failed.inc())
     }
 }
 

@@ -10,12 +10,12 @@ use crate::{
 };
 use borsh::BorshDeserialize as _;
 use bytes::Bytes;
-use prometheus_client::metrics::counter::Counter;
 use quorate_replica::bodies::{
     self, BODY_BYTES_MAX, Bodies, Body, Effect, Encoded, Input, LARGE_BYTES, MESSAGE_BYTES_MAX,
     Message, Name, Whole,
 };
 use quorate_system::locked;
+use quorate_system::metrics::Counter;
 use quorate_types::{Committee, Refusal, ReplicaId, Tally, Time, Wire};
 use std::{
     collections::BTreeMap,
