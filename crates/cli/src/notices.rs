@@ -1,4 +1,4 @@
-//! Tells the user what the tracer notices about a program that a command runs, and how an audit goes.
+//! Tells the user what the tracer notices about a command's program, and how an audit goes.
 
 use crate::Console;
 use indicatif::ProgressBar;

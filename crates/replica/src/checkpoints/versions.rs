@@ -57,7 +57,7 @@ pub enum VersionInput {
 pub enum VersionEffect {
     /// Send a message.
     Send(ReplicaId, VersionMessage),
-    /// Store the name of the first version, and the readiness of versions that have none of their own.
+    /// Store the first version's name, and the readiness of versions that have none of their own.
     NameFirst(Digest, Readiness),
     /// Append a part. Offset 0 begins a new file.
     Write {

@@ -176,7 +176,8 @@ mod tests {
                 fs::write(&from, &bytes).and(fs::write(&to, vec![0; old])).unwrap();
                 let written = mirror(from.as_file(), to.as_file(), Holes::Fill).unwrap();
                 prop_assert!(fs::read(&to).unwrap() == bytes);
-                prop_assert!(written <= new.saturating_sub(old) + (changes.len() + 1) * BLOCK_BYTES);
+                let changed = (changes.len() + 1) * BLOCK_BYTES;
+                prop_assert!(written <= new.saturating_sub(old) + changed);
                 prop_assert_eq!(seek(&to, SeekFrom::Hole(0)), Ok(new as u64));
             }
 
