@@ -3,6 +3,10 @@
 //!
 //! Only a thread that keeps reading them gets ahead, so that a loop which waits for the clock ends.
 //! Other threads do not see that, because the reads of a runtime's helper threads vary.
+//!
+//! The reads of a garbage collector vary too, and it may run on the thread that serves requests:
+//! Node reads the monotonic clock 8,000 to 30,000 times in one collection of a small heap. So that
+//! clock has to be read far more often than the wall clock before a thread first gets ahead.
 
 use super::{Action, SystemCall, Thread, ThreadClock, WALL_CLOCKS, answer_read, rows::Rows};
 use crate::program::timer_file::{LoggedTime, nanoseconds};
@@ -15,9 +19,12 @@ pub(in crate::program::tracer) const MONOTONIC_CLOCKS: [i32; 4] = [
     libc::CLOCK_BOOTTIME,
 ];
 
-/// A thread gains this much with so many reads at one time.
+/// A thread gains this much with so many points at one time.
 const GAIN: Duration = Duration::from_millis(1);
-const READS_PER_GAIN: u64 = 16_384;
+const POINTS_PER_GAIN: u64 = 1 << 20;
+
+/// A read earns these, or only one if it is of a monotonic clock by a thread that is not ahead.
+const POINTS_PER_READ: u64 = 64;
 
 /// The time as one thread sees it.
 #[derive(Clone, Copy)]
@@ -44,11 +51,23 @@ impl ThreadTime {
 
 #[derive(Default)]
 struct Reader {
-    /// The time of its last read, and how often it has read that since its last gain.
+    /// The time of its last read, and what it has earned at that time since its last gain.
     read_at: Duration,
-    reads: u64,
+    points: u64,
     /// Its clock shows at least this.
     reached: Duration,
+}
+
+impl Reader {
+    /// Counts a read of `clock` at the replica's time `now`.
+    fn count(&mut self, clock: i32, now: Duration) {
+        let is_cheap = MONOTONIC_CLOCKS.contains(&clock) && self.reached <= now;
+        self.points = self.points.saturating_add(if is_cheap { 1 } else { POINTS_PER_READ });
+        if self.points >= POINTS_PER_GAIN {
+            self.points = 0;
+            self.reached = self.reached.max(now) + GAIN;
+        }
+    }
 }
 
 #[derive(Default)]
@@ -80,20 +99,16 @@ impl LoggedClock {
         };
         let reader = self.readers.entry(call.thread).or_default();
         if std::mem::replace(&mut reader.read_at, logged.now) != logged.now {
-            reader.reads = 0;
+            reader.points = 0;
         }
         let number = nanoseconds(logged.now);
         if let Some(rows) = rows {
             rows.claim(call);
-            reader.reads = rows.load(call.thread, number).map_or(reader.reads, |row| row.calls);
+            reader.points = rows.load(call.thread, number).map_or(reader.points, |row| row.calls);
         }
-        reader.reads = reader.reads.saturating_add(1);
-        if reader.reads >= READS_PER_GAIN {
-            reader.reads = 0;
-            reader.reached = reader.reached.max(logged.now) + GAIN;
-        }
+        reader.count(clock, logged.now);
         if let Some(rows) = rows {
-            let row = ThreadClock { calls: reader.reads, slept: reader.reached };
+            let row = ThreadClock { calls: reader.points, slept: reader.reached };
             rows.store(call.thread, number, &row);
         }
         answer_read(call, self.time_of(call.thread, logged).on(clock)?)
@@ -114,12 +129,25 @@ mod tests {
         let at = |ms| LoggedTime { now: Duration::from_millis(ms), ..LoggedTime::default() };
         let mut clock = LoggedClock::default();
         let call = SystemCall { thread: spinner, number: libc::SYS_time, arguments: [0; 6] };
-        for _read in 0..3 * READS_PER_GAIN - 1 {
+        for _read in 0..3 * 16_384 - 1 {
             clock.read(&call, at(7), &mut None).unwrap();
         }
         clock.read(&call, at(8), &mut None).unwrap();
         let seen = [(spinner, 8), (other, 8), (spinner, 20)];
         let seen = seen.map(|(thread, ms)| clock.time_of(thread, at(ms)).own.as_millis());
         assert_eq!(seen, [9, 8, 20]);
+    }
+
+    #[test]
+    fn reads_of_the_monotonic_clock_gain_late_and_then_as_fast_as_others() {
+        let now = Duration::from_millis(7);
+        let mut reader = Reader::default();
+        let mut time_after = |reads: u64| {
+            for _read in 0..reads {
+                reader.count(libc::CLOCK_MONOTONIC, now);
+            }
+            reader.reached.max(now).as_millis()
+        };
+        assert_eq!([(1 << 20) - 1, 1, 16_383, 1].map(&mut time_after), [7, 8, 8, 9]);
     }
 }
