@@ -17,8 +17,8 @@ use quorate_node::{
 };
 use quorate_proof::Policy;
 use quorate_system::files::short;
+use quorate_types::Sha256;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use sha2::{Digest as _, Sha256};
 use std::{
     fmt, fs, io,
     os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
@@ -252,11 +252,11 @@ fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<()
 }
 
 fn hash_file(location: PathBuf, path: String) -> Result<ManifestFile, Error> {
-    let mut hash = Sha256::new();
+    let mut hash = Sha256::default();
     let bytes = fs::File::open(&location)
         .and_then(|mut file| io::copy(&mut file, &mut hash))
         .map_err(|error| Error::file(&location, &error))?;
-    let sha256 = format!("{:x}", hash.finalize());
+    let sha256 = hash.finish().to_string();
     Ok(ManifestFile { path, bytes, sha256 })
 }
 
@@ -272,7 +272,7 @@ pub fn failure(error: &BackupError) -> Error {
 
 /// Hashes everything below a folder: names, contents, executable bits and the targets of links.
 fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Error> {
-    let (mut hash, mut bytes, mut waiting) = (Sha256::new(), 0, vec![PathBuf::new()]);
+    let (mut hash, mut bytes, mut waiting) = (Sha256::default(), 0, vec![PathBuf::new()]);
     while let Some(name) = waiting.pop() {
         let full_path = root.join(&name);
         let failed = |error: io::Error| Error::file(&full_path, &error);
@@ -302,9 +302,9 @@ fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Error> {
             (b'?', Vec::new())
         };
         // Neither a name nor a value contains a zero byte.
-        hash.update([&[kind], name.as_os_str().as_bytes(), &[0], &value, &[0]].concat());
+        hash.update(&[&[kind], name.as_os_str().as_bytes(), &[0], &value, &[0]].concat());
     }
-    Ok(ManifestFile { path, bytes, sha256: format!("{:x}", hash.finalize()) })
+    Ok(ManifestFile { path, bytes, sha256: hash.finish().to_string() })
 }
 
 #[cfg(test)]

@@ -8,8 +8,9 @@
 
 use ed25519_zebra::{Signature as ZebraSignature, VerificationKey, VerificationKeyBytes, batch};
 use quorate_types::{PublicKey, ReplicaId, Signature};
-use rand_core::{CryptoRng, RngCore};
+use rand_core::{TryCryptoRng, TryRng, utils};
 use sha2::{Digest as _, Sha256};
+use std::convert::Infallible;
 use zeroize::Zeroizing;
 
 /// Fewer signatures than this are verified one by one.
@@ -134,18 +135,20 @@ impl Coefficients {
     }
 }
 
-impl CryptoRng for Coefficients {}
+impl TryCryptoRng for Coefficients {}
 
-impl RngCore for Coefficients {
-    fn next_u32(&mut self) -> u32 {
-        rand_core::impls::next_u32_via_fill(self)
+impl TryRng for Coefficients {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        utils::next_word_via_fill(self)
     }
 
-    fn next_u64(&mut self) -> u64 {
-        rand_core::impls::next_u64_via_fill(self)
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        utils::next_word_via_fill(self)
     }
 
-    fn fill_bytes(&mut self, out: &mut [u8]) {
+    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
         for chunk in out.chunks_mut(32) {
             let mut hash = Sha256::new();
             hash.update(*self.seed);
@@ -153,10 +156,6 @@ impl RngCore for Coefficients {
             self.counter += 1;
             chunk.copy_from_slice(&hash.finalize()[..chunk.len()]);
         }
-    }
-
-    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), rand_core::Error> {
-        self.fill_bytes(out);
         Ok(())
     }
 }

@@ -50,7 +50,7 @@ impl Midstate {
         self.length = self.length.wrapping_add(bytes.len() as u64);
         self.rest.extend_from_slice(bytes);
         let (blocks, _) = self.rest.as_chunks::<BLOCK_BYTES>();
-        blocks.iter().for_each(|block| sha2::compress256(&mut self.words, &[(*block).into()]));
+        sha2::block_api::compress256(&mut self.words, blocks);
         self.rest.drain(..blocks.len() * BLOCK_BYTES);
     }
 

@@ -198,11 +198,9 @@ fn flip(path: &str) {
 
 /// Updates the manifest's hash of a changed file.
 fn adjust_manifest(backup: &Path, file: &str) {
-    use sha2::{Digest as _, Sha256};
     let path = backup.join("manifest.json");
     let mut manifest: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-    let hash = Sha256::digest(fs::read(backup.join(file)).unwrap());
-    let hash: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = quorate_proof::sha256(&fs::read(backup.join(file)).unwrap()).to_string();
     let files = manifest["files"].as_array_mut().unwrap();
     let listed = files.iter_mut().find(|listed| listed["path"] == file).unwrap();
     listed["sha256"] = hash.into();

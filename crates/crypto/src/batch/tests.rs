@@ -217,7 +217,7 @@ fn coefficients_differ_from_batch_to_batch_and_within_one() {
     for _ in 0..64 {
         for source in [&mut one, &mut two] {
             let mut coefficient = [0; 16];
-            source.fill_bytes(&mut coefficient);
+            source.try_fill_bytes(&mut coefficient).unwrap();
             assert!(!drawn.contains(&coefficient));
             drawn.push(coefficient);
         }

@@ -258,7 +258,8 @@ fn another_implementation_of_signed_notes_opens_the_checkpoint() {
 fn another_implementation_formats_verifier_keys_identically() {
     for number in 0..50 {
         let secret = SigningKey::from_bytes(&[number; 32]);
-        let theirs = signed_note::new_ed25519_verifier_key("n.example", &secret.verifying_key());
+        let key = secret.verifying_key().as_bytes()[..].try_into().unwrap();
+        let theirs = signed_note::new_ed25519_verifier_key("n.example", &key);
         let ours = VerifierKey::new("n.example", KeyKind::Log, public(&secret));
         assert_eq!(ours.to_string(), theirs);
         assert_eq!(VerifierKey::parse(&theirs), Ok(ours));

@@ -7,7 +7,7 @@ use super::{
     tree::Tree,
 };
 use crate::program::rules::user::{HOSTS_FILE, USER_FILES};
-use object::elf::{ELFMAG, EM_386, EM_AARCH64, EM_ARM, EM_X86_64};
+use object::elf::{ELFMAG, EM_386, EM_AARCH64, EM_ARM, EM_X86_64, Machine};
 use std::{
     env::consts::ARCH,
     fs::File,
@@ -64,7 +64,7 @@ impl FlatRoot {
             if let Some(mut shell) = self.tree.open(&self.archive, Path::new(path))?
                 && shell.read_exact(&mut header).is_ok()
                 && header.starts_with(&ELFMAG)
-                && !own.contains(&u16::from_le_bytes([header[18], header[19]]))
+                && !own.contains(&Machine(u16::from_le_bytes([header[18], header[19]])))
             {
                 return refuse(format!(
                     "its {path} is for another processor; build it with `--platform linux/{}`",
