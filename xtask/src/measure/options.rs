@@ -143,15 +143,12 @@ mod tests {
         *,
     };
 
-    fn parse_for(scenario: &str, line: &str) -> Result<Options, clap::Error> {
+    fn parse(line: &str) -> Result<Options, clap::Error> {
         let environment = |name: &str| (name == "CONNECTIONS").then(|| "1 8".to_owned());
+        let scenario = SCENARIOS[0].name;
         let arguments = [scenario].into_iter().chain(line.split_whitespace());
         let matches = command(environment).try_get_matches_from(arguments)?;
         Ok(Options::of(matches.subcommand_matches(scenario).unwrap()))
-    }
-
-    fn parse(line: &str) -> Result<Options, clap::Error> {
-        parse_for(SCENARIOS[0].name, line)
     }
 
     #[test]
@@ -174,7 +171,8 @@ mod tests {
     fn every_scenario_has_valid_defaults_and_takes_rounds_and_seconds() {
         for scenario in &SCENARIOS {
             for line in ["", "--rounds 1 --seconds 1"] {
-                let options = parse_for(scenario.name, line);
+                let arguments = [scenario.name].into_iter().chain(line.split_whitespace());
+                let options = command(|_name| None).try_get_matches_from(arguments);
                 assert!(options.is_ok(), "{}: {options:?}", scenario.name);
             }
         }
