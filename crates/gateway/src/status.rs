@@ -291,6 +291,9 @@ pub struct ProgramRules {
     /// At a replica: the entries between the running version's checkpoints, or 0 for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_entries: Option<u64>,
+    /// At a replica: the entry before which its newest checkpoint or deployment was taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_checkpoint: Option<u64>,
     /// Whether the running version has any files.
     #[serde(default)]
     pub has_files: bool,

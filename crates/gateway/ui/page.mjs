@@ -4,8 +4,9 @@ import { connect, moment } from "./checker.mjs";
 import { sequencerNames } from "./receipt.mjs";
 import {
   describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describeMember,
-  describePrimary, describeProblems, describeProposal, describeReadiness, describeSequencer,
-  describeSiteQuorums, describeSites, describeWaitingVersions, isByzantine, siteOf, splitDivergent,
+  describePrimary, describeProblems, describeProgram, describeProposal, describeReadiness,
+  describeSequencer, describeSiteQuorums, describeSites, describeWaitingVersions, isByzantine,
+  siteOf, splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -107,7 +108,7 @@ function showStatus(status) {
   setText("title", `r${replica} of ${replicas}${inGroup}`);
   const keys = development ? " \u00b7 development keys" : "";
   const facts = [origin, `epoch ${status.epoch ?? 0}`, engine, `service ${service}${keys}`];
-  setText("subtitle", facts.join(" \u00b7 "));
+  setText("subtitle", [...facts, ...describeProgram(status)].join(" \u00b7 "));
   setText("version", `Quorate ${status.version}`);
   const problems = describeProblems(status);
   byId("problems").hidden = problems.length === 0;

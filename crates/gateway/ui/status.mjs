@@ -47,6 +47,16 @@ export function describeInstance(id, { replica, copy, divergent }) {
 export const describeProblems = ({ problems = [] }) =>
   problems.map(({ code, reason }) => `${reason} (quorate explain ${code})`);
 
+/** Names the program's version, its last checkpoint and the erasure's deadline, if there are any. */
+export function describeProgram({ copy, log }) {
+  const { last_checkpoint: last } = copy?.rules ?? {};
+  return [
+    ...(copy?.version ? [`program ${copy.version.slice(0, 12)}`] : []),
+    ...(last === undefined ? [] : [`last checkpoint before entry ${last}`]),
+    ...(log?.erase_after_days ? [`requests are erased after ${log.erase_after_days} days`] : []),
+  ];
+}
+
 /** Says whether the replica is ready, as { figure, note, kind }. */
 export function describeReadiness({ ready, reason, reason_code: code, problems = [] }) {
   if (!ready) {

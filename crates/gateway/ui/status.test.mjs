@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
   describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describeMember,
-  describePrimary, describeProblems, describeProposal, describeReadiness, describeSequencer,
-  describeSiteQuorums, describeSites, describeWaitingVersions, isByzantine, siteOf, splitDivergent,
+  describePrimary, describeProblems, describeProgram, describeProposal, describeReadiness,
+  describeSequencer, describeSiteQuorums, describeSites, describeWaitingVersions, isByzantine,
+  siteOf, splitDivergent,
 } from "./status.mjs";
 
 const charge = { id: 3, evidence: { charge: "wrong-result" } };
@@ -177,4 +178,12 @@ test("each waiting version is shown once, with the replicas that accept it", () 
   ]);
   const [lines] = describeWaitingVersions({ deployment: { accepted, needed: 6, needed_sites: 2 } });
   assert.equal(lines[1], "accepted:  r1 (6 are needed: 3 in each of 2 sites)");
+});
+
+test("a program's version, last checkpoint and erasure are named if there are any", () => {
+  assert.deepEqual(describeProgram({}), []);
+  const copy = { version: "ab".repeat(32), rules: { last_checkpoint: 53 } };
+  assert.deepEqual(describeProgram({ copy, log: { erase_after_days: 30 } }), [
+    "program abababababab", "last checkpoint before entry 53", "requests are erased after 30 days",
+  ]);
 });

@@ -19,7 +19,7 @@ use crate::{
 };
 use quorate_config::AnswerRules;
 use quorate_gateway::{
-    DeploymentStatus, DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus, Status,
+    DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus, ProgramRules, Status,
 };
 use quorate_host::program::CALLS_UNDETECTED;
 use quorate_proof::Trust;
@@ -146,6 +146,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     }
     line("service", status.service.clone());
     line("ready", ready_text(status));
+    program_lines(status).into_iter().for_each(|(name, value)| line(name, value));
     if let Some(group) = &status.group {
         line("group", groups::share_text(group, status.group_since));
         line("groups", groups::summary_text(groups));
@@ -177,18 +178,14 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
         write_instance(instance, &mut line);
     }
     sandbox::lines(status).into_iter().for_each(|(name, value)| line(name, value));
-    let layer2 = status.layer2.iter().flat_map(layer2_lines);
-    for (name, value) in status.deployment.iter().flat_map(deployment_lines).chain(layer2) {
+    for (name, value) in status.layer2.iter().flat_map(layer2_lines) {
         line(name, value);
     }
     if let Some(answers) = &status.answers {
         line("answers", AnswerRules::from(answers).to_string());
     }
-    if let Some(LogStatus { kept_from, erase_after_days, reason, .. }) = &status.log {
+    if let Some(LogStatus { kept_from, reason, .. }) = &status.log {
         line("log", format!("requests and answers from entry {kept_from} on"));
-        if let Some(days) = erase_after_days {
-            line("", format!("erased after {days} days"));
-        }
         reason.iter().for_each(|it| line("", format!("not pruned: {it}")));
     }
     status.outbox.iter().flat_map(outbox::lines).for_each(|it| line("outbox", it));
@@ -212,13 +209,6 @@ fn write_instance(instance: &InstanceStatus, mut line: impl FnMut(&str, String))
         line("", note.to_owned());
     }
     rules.iter().flat_map(|it| &it.warnings).for_each(|it| line("warning", it.to_string()));
-    match rules.as_ref().and_then(|rules| rules.checkpoint_entries) {
-        Some(0) => {
-            line("checkpoints", "NONE, so each restart takes longer as the log grows".to_owned())
-        }
-        Some(entries) => line("checkpoints", format!("every {entries} entries")),
-        None => {}
-    }
 }
 
 /// Returns the lines about replicas and instances that differ from the others, or did not answer.
@@ -266,14 +256,33 @@ fn ready_text(status: &Status) -> String {
     }
 }
 
-/// Returns the lines about the running version of the program, and about proposed versions.
-fn deployment_lines(status: &DeploymentStatus) -> Vec<(&'static str, String)> {
-    let decided = status.version.as_ref().zip(status.decided);
-    let runs = decided.map(|(version, entry)| format!("{version}, decided by entry {entry}"));
-    let proposed = || format!("accepted: {}", acceptances_text(status));
-    let proposed = (!status.accepted.is_empty()).then(proposed);
-    let lines = [("program", runs), ("deployment", proposed)];
+/// Returns the lines about the program's versions, its checkpoints and the erasure's deadline.
+fn program_lines(status: &Status) -> Vec<(&'static str, String)> {
+    let instance = status.instance.as_ref();
+    let deployment = status.deployment.as_ref();
+    let decided = deployment.and_then(|last| last.version.as_ref().zip(last.decided));
+    let program = match decided {
+        Some((version, entry)) => Some(format!("{version}, decided by entry {entry}")),
+        None => instance.and_then(|instance| instance.version.clone()),
+    };
+    let open = deployment.filter(|deployment| !deployment.accepted.is_empty());
+    let rules = instance.and_then(|instance| instance.rules.as_ref());
+    let days = status.log.as_ref().and_then(|log| log.erase_after_days);
+    let lines = [
+        ("program", program),
+        ("deployment", open.map(|open| format!("accepted: {}", acceptances_text(open)))),
+        ("checkpoints", rules.and_then(checkpoints_text)),
+        ("erasure", days.map(|days| format!("requests are erased after {days} days"))),
+    ];
     lines.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+fn checkpoints_text(rules: &ProgramRules) -> Option<String> {
+    Some(match (rules.checkpoint_entries?, rules.last_checkpoint) {
+        (0, _) => "NONE, so each restart takes longer as the log grows".to_owned(),
+        (entries, None) => format!("every {entries} entries"),
+        (entries, Some(last)) => format!("every {entries} entries; the last before entry {last}"),
+    })
 }
 
 /// Describes an agreed time that is ahead of the replica's clock.
@@ -291,6 +300,20 @@ fn ahead_text(replica: u16, ahead_ms: u64) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_last_checkpoint_is_named_if_there_is_one() {
+        let text = |entries: Option<u64>, last: Option<u64>| {
+            let rules = json!({
+                "agree": [], "warnings": [], "checkpoint_entries": entries, "last_checkpoint": last,
+            });
+            checkpoints_text(&serde_json::from_value(rules).unwrap())
+        };
+        assert_eq!(text(None, None), None);
+        assert_eq!(text(Some(50), None).unwrap(), "every 50 entries");
+        assert_eq!(text(Some(50), Some(53)).unwrap(), "every 50 entries; the last before entry 53");
+        assert!(text(Some(0), Some(53)).unwrap().starts_with("NONE"));
+    }
 
     #[test]
     fn an_instance_that_gave_no_answer_is_silent_and_not_divergent() {

@@ -6,6 +6,9 @@ use std::time::{Duration, SystemTime};
 
 const OUTPUT_CHARS_MAX: usize = 200;
 
+/// These causes may need a person. The state `restoring` would suggest that waiting is enough.
+const LASTING_CAUSES: [&str; 2] = ["deploy-missing", "program-ended"];
+
 /// A fault of this member. Its reason begins with the words that the fault's alert has.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Problem {
@@ -26,17 +29,22 @@ impl Problem {
         if instance.state == "in-step" {
             return None;
         }
-        let mut reason = format!("the service's instance is not serving: it is {}", instance.state);
+        let code = instance.code.as_deref().unwrap_or("instance-not-serving").to_owned();
+        let mut reason = "the service's instance is not serving".to_owned();
+        let mut separator = ':';
+        if instance.state != "restoring" || !LASTING_CAUSES.contains(&code.as_str()) {
+            reason += &format!(": it is {}", instance.state);
+            separator = ';';
+        }
         let mut lines = instance.reason.iter().flat_map(|text| text.lines());
         if let Some(cause) = lines.next() {
-            reason += &format!("; {cause}");
+            reason += &format!("{separator} {cause}");
             // The program's output follows, and usually ends with its error.
             if cause.ends_with(':') {
                 reason.push(' ');
                 reason.extend(lines.last().unwrap_or("none").trim().chars().take(OUTPUT_CHARS_MAX));
             }
         }
-        let code = instance.code.as_deref().unwrap_or("instance-not-serving").to_owned();
         Some(Self { code, reason, fails_check: true })
     }
 
@@ -77,5 +85,24 @@ impl Problem {
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", self.code, self.reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_instance_that_may_wait_for_a_person_is_not_called_restoring() {
+        let reason_for = |code: &str| {
+            let instance = serde_json::json!({
+                "url": "", "standing": "restoring", "code": code, "reason": "why",
+            });
+            Problem::of_instance(&serde_json::from_value(instance).unwrap()).unwrap().reason
+        };
+        for code in ["deploy-missing", "program-ended"] {
+            assert_eq!(reason_for(code), "the service's instance is not serving: why");
+        }
+        assert!(reason_for("copy-busy").ends_with("not serving: it is restoring; why"));
     }
 }

@@ -92,6 +92,7 @@ pub fn status(
         first_files: first.map(|first| first.files.to_string()),
         agree: rules.names(),
         checkpoint_entries: None,
+        last_checkpoint: None,
         has_files: version.is_some_and(|version| has_files(versions, &version)),
         shares_versions: false,
         edition_max: Preamble::NEWEST.edition,

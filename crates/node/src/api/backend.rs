@@ -422,6 +422,8 @@ impl Node {
             let mut rules = report::status(&store, version, audience);
             rules.checkpoint_entries =
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
+            rules.last_checkpoint =
+                instance.checkpoints.compared().newest.map(|state| state.next.0);
             rules.shares_versions = self.config.file().instance.share_versions.is_some();
             rules.warnings.extend(instance.replay_warning());
             rules.warnings.extend(changes);

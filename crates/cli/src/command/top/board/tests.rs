@@ -267,7 +267,6 @@ fn a_dead_program_comes_before_the_table_also_at_an_earlier_release() {
     fixture.record(2, 0, Ok(status(2)));
     let lines = render(&fixture.snapshot(10), 120, 3);
     assert!(lines[1].text.starts_with("3 of 4 ready, 2 with a problem"), "{lines:?}");
-    let text = "PROBLEM: r0, r1: program-ended: the service's instance is not serving: \
-                it is restoring; a: c";
+    let text = "PROBLEM: r0, r1: program-ended: the service's instance is not serving: a: c";
     assert_eq!(lines[2], Line { style: Style::Alarm, text: text.to_owned() });
 }
