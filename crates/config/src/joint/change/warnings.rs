@@ -5,7 +5,7 @@ use crate::{
     config::Config,
     member::{named_keys, organisation},
 };
-use quorate_proof::PolicyTree;
+use quorate_proof::{Hardening, PolicyTree};
 use quorate_replica::epochs::{
     approval::{is_quorum, required_members},
     staying,
@@ -85,11 +85,12 @@ fn member_warnings(config: &Config, after: &Config, connected: &[ReplicaId]) -> 
                 .to_owned(),
         );
     }
-    if config.policies().end().is_none() {
-        all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
+    if predates_epochs(config) {
+        if config.policies().end().is_none() {
+            all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
+        }
+        all.extend(released_clients(config, after).map(str::to_owned));
     }
-
-    all.extend(released_clients(config, after).map(str::to_owned));
     for removed in
         config.members().iter().filter(|member| after.member_with(&member.keys.cosign).is_none())
     {
@@ -153,11 +154,12 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
                 .map(|text| format!("in {}, {text}", half.policy().group_or_root())),
         );
     }
-    all.push(
-        "afterwards, give clients the new policy: those of releases up to 0.4.0 need it, and \
-             with an older one, a half that has its keys can forge the other's responses"
-            .to_owned(),
-    );
+    let released =
+        if predates_epochs(config) { "those of releases up to 0.4.0 need it, and " } else { "" };
+    all.push(format!(
+        "afterwards, give clients the new policy: {released}with an older one, a half that has its \
+         keys can forge the other's responses"
+    ));
     if config.committee().model() == FaultModel::Hybrid {
         all.push(
             "a half's only holder of the last writes may be faulty; if it stalls, give \
@@ -184,6 +186,12 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
         );
     }
     all
+}
+
+/// Whether the chain was made by a release that could not change members. Nobody uses such a
+/// release with a later chain, so notes about it would only confuse.
+fn predates_epochs(config: &Config) -> bool {
+    config.hardening() == Hardening::None
 }
 
 /// Says whether clients that follow no changes can keep the first policy.
