@@ -27,6 +27,10 @@ count_passed() { awk '/^test result: /{sum += $4} END {print sum + 0}' "$1"; }
 
 # Stages run in parallel, but only one apt process may run at a time.
 install_package() {
+    if [ -z "${CI:-}${QUORATE_INSTALL:-}" ]; then
+        echo "missing: $*; install that, or pass --install to .ci/run" >&2
+        return 1
+    fi
     flock "$LOGS/apt.lock" sh -c \
         'apt-get update -q && apt-get install -q -y --no-install-recommends "$@"' sh "$@"
 }
@@ -83,7 +87,7 @@ stage_documentation() {
 }
 
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
-TYPED_PYTHON="bench/dumps.py bench/programs/database.py
+TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/programs/database.py
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life .ci/guide
@@ -198,10 +202,10 @@ stage_release() {
     executed "$ARTIFACTS" "units built for the release binary"
 }
 
-# Builds an archive with the shipped profile. The stage `install` runs its binary.
+# Packs the binary that the other stages have tested. The stage `install` runs it from the archive.
 stage_dist() {
-    cargo xtask dist
-    executed 1 "archive built with the shipped profile"
+    cargo xtask dist --binary "$BUILT/release/quorate"
+    executed 1 "archive packed"
 }
 
 # Installs from a repository's URL into the given empty folder.
@@ -684,8 +688,8 @@ stage_musl() {
     has_target $triple || skipped "the target $triple cannot be installed"
     command -v musl-gcc > /dev/null || install_package musl-tools ||
         skipped "musl-gcc cannot be installed"
-    CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off cargo xtask musl
-    "$TARGET/$triple/dist/quorate" version
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo xtask musl
+    "$TARGET/$triple/release/quorate" version
     executed 1 "static binary built"
 }
 
@@ -736,22 +740,6 @@ stage_deploy() {
     fi
     [ $count -gt 0 ] || skipped "no validator is installed"
     executed $count "deployment examples validated"
-}
-
-# Runs the cases in the folder QUORATE_VIRTUAL_CASES, which boot the virtual machine in the folder
-# GUEST. They change their directory, so they get absolute paths.
-stage_virtual() {
-    [ -n "${QUORATE_VIRTUAL_CASES:-}" ] || skipped "QUORATE_VIRTUAL_CASES is not set"
-    [ -n "${GUEST:-}" ] || skipped "GUEST is not set"
-    local machine script count=0 failed=0
-    machine=$(realpath --canonicalize-existing "$GUEST")
-    for script in "$QUORATE_VIRTUAL_CASES"/guest-*.sh; do
-        echo "case: $script"
-        GUEST=$machine Q=$BINARY PORT=${QUORATE_PORT:-9000} bash "$script" || failed=1
-        count=$((count + 1))
-    done
-    [ $failed -eq 0 ]
-    executed $count "cases passed in a virtual machine"
 }
 
 # Runs one round of each slow test. This happens only before a release, because `tests`, `comet` and

@@ -127,7 +127,7 @@ def measure_peer(options: argparse.Namespace, work: Path) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    binary = os.environ.get("QUORATE", "target/dist/quorate")
+    binary = os.environ.get("QUORATE", "target/release/quorate")
     parser.add_argument("--binary", type=executable, default=binary)
     parser.add_argument("--programs", type=Path, default="/usr/lib/postgresql/15/bin")
     parser.add_argument("--size", type=positive, default=200, help="the table, in MB")

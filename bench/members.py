@@ -1,7 +1,7 @@
 """Changes the members of four replicas, under verified writes and without load.
 
 A pause is the longest time that a connection waits between two responses. No write is retried,
-and any error fails the run. QUORATE names the binary; otherwise the profile `dist` is built.
+and any error fails the run. QUORATE names the binary; otherwise the profile `release` is built.
 """
 
 import argparse
@@ -250,9 +250,9 @@ def parse_options():
 def find_binary():
     name = os.environ.get("QUORATE")
     if not name:
-        build = ["cargo", "build", "--profile", "dist", "--locked", "--package", "quorate-cli"]
+        build = ["cargo", "build", "--release", "--locked", "--package", "quorate-cli"]
         subprocess.run(build, check=True)
-        name = os.environ.get("CARGO_TARGET_DIR", "target") + "/dist/quorate"
+        name = os.environ.get("CARGO_TARGET_DIR", "target") + "/release/quorate"
     return os.path.abspath(shutil.which(name) or sys.exit(f"members.sh: cannot run {name}"))
 
 

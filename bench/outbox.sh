@@ -4,5 +4,5 @@
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-[ -n "${QUORATE:-}" ] || cargo build --locked --profile dist --package quorate-cli
-exec python3 -B bench/outbox.py "${QUORATE:-target/dist/quorate}" "${QUORATE_PORT:-7400}"
+[ -n "${QUORATE:-}" ] || cargo build --locked --release --package quorate-cli
+exec python3 -B bench/outbox.py "${QUORATE:-target/release/quorate}" "${QUORATE_PORT:-7400}"

@@ -85,7 +85,7 @@ def measure(options: argparse.Namespace, edition: int) -> Run:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    binary = os.environ.get("QUORATE", "target/dist/quorate")
+    binary = os.environ.get("QUORATE", "target/release/quorate")
     parser.add_argument("--binary", type=executable, default=binary)
     parser.add_argument("--size", type=positive, default=500, help="the state, in MB")
     parser.add_argument("--interval", type=positive, default=10_000, help="in entries")

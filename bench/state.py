@@ -512,7 +512,7 @@ def parse_options() -> argparse.Namespace:
     def add(name: str, parse: Callable[[str], Any], default: str | None, text: str) -> None:
         parser.add_argument(name, type=parse, default=default, help=f"{text} [%(default)s]")
 
-    add("--binary", executable, os.environ.get("QUORATE", "target/dist/quorate"), "or QUORATE")
+    add("--binary", executable, os.environ.get("QUORATE", "target/release/quorate"), "or QUORATE")
     add("--peer", executable, None, "a binary such as 0.5.0, to compare processor time with")
     add("--sizes", sizes, "50,500", "the sizes of the state, in MB")
     add("--work", Path, tempfile.gettempdir(), "a folder on the file system to measure")

@@ -79,12 +79,12 @@ fn make_archive(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf
 fn build(triple: Option<&str>) -> Result<PathBuf, String> {
     if triple == Some(musl::TARGET) {
         let built = musl::run() == ExitCode::SUCCESS;
-        let binary = target().join(musl::TARGET).join("dist/quorate");
+        let binary = target().join(musl::TARGET).join("release/quorate");
         return built.then_some(binary).ok_or_else(|| "the static binary was not built".to_owned());
     }
-    let build = ["build", "--locked", "--profile", "dist", "--package", "quorate-cli"];
+    let build = ["build", "--locked", "--release", "--package", "quorate-cli"];
     run_to_success(cargo().args(build).args(triple.map(|triple| format!("--target={triple}"))))?;
-    Ok(target().join(triple.unwrap_or_default()).join("dist/quorate"))
+    Ok(target().join(triple.unwrap_or_default()).join("release/quorate"))
 }
 
 fn host_triple() -> Result<String, String> {

@@ -1,7 +1,7 @@
 //! The repository's maintenance tasks. `cargo xtask help` lists them.
 //!
 //! The tests in `xtask/tests/it/` check the rules that the compiler cannot: which crate may use
-//! which, how long a file may be, and what no source may contain.
+//! which, how long a line may be, and what no source may contain.
 
 mod bugs;
 mod campaign;

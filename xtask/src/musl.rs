@@ -33,9 +33,9 @@ pub(crate) fn run() -> ExitCode {
 
 fn build(compiler: &Path) -> Result<(), String> {
     let mut command = crate::cargo();
-    command.args(["build", "--locked", "--profile", "dist", "--package", "quorate-cli"]);
+    command.args(["build", "--locked", "--release", "--package", "quorate-cli"]);
     crate::run_to_success(command.args(["--target", TARGET]).env(COMPILER_VARIABLE, compiler))?;
-    let binary = crate::target().join(TARGET).join("dist/quorate");
+    let binary = crate::target().join(TARGET).join("release/quorate");
     if !is_static(&binary).map_err(|error| format!("{}: {error}", binary.display()))? {
         return Err(format!("{} needs a dynamic loader", binary.display()));
     }

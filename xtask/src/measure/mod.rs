@@ -43,7 +43,7 @@ const ABOUT: &str = "\
 Prints Markdown tables with the median of all rounds. Fails if Quorate leaves a request unanswered.
 Run it from the root of the repository, on an idle machine.
 
-It builds what it needs with the profile `dist`, unless $QUORATE names a binary. Then it looks for
+It builds what it needs with `--release`, unless $QUORATE names a binary. Then it looks for
 example programs in `examples` next to that binary, or in $PLAIN, $VERIFIERS, $PROOF_COST and
 $SHOPPERS. The load generator is wrk if that is installed, else `quorate bench`. wrk rounds the
 connections down to a multiple of the nodes that it connects to.";

@@ -220,10 +220,10 @@ fn prebuilt(variable: &str) -> Result<Option<PathBuf>, String> {
     program.map_err(|error| format!("${variable}: {error}"))
 }
 
-/// Builds a package with the profile `dist`, and returns the absolute path of one `artifact`.
+/// Builds a package with the profile `release`, and returns the absolute path of one `artifact`.
 fn build(package: &str, arguments: &[&str], artifact: &str) -> Result<PathBuf, String> {
-    let build = ["build", "--profile", "dist", "--locked", "--package", package];
+    let build = ["build", "--release", "--locked", "--package", package];
     crate::run_to_success(crate::cargo().args(build).args(arguments))?;
-    let path = crate::target().join("dist").join(artifact);
+    let path = crate::target().join("release").join(artifact);
     path.canonicalize().map_err(path_error(&path))
 }

@@ -36,7 +36,7 @@ const AVOIDED: [(&str, &str); 28] = [
 ];
 
 /// Released names and frozen bytes, which cannot change. A line that contains one is exempt.
-const ALLOWED: [&str; 13] = [
+const ALLOWED: [&str; 12] = [
     // A public method, a line of a policy, and a value in the JSON of `quorate doctor`.
     "begin_anew",
     "covered field etag",
@@ -47,8 +47,6 @@ const ALLOWED: [&str; 13] = [
     "cast.liars",
     "\"liars\"",
     "`liars`",
-    // The names of scripts outside the repository, which boot a virtual machine.
-    "guest-*.sh",
     // The domain of a signature.
     "quorate-dqbft-wish/1",
     // The texts of refusals, which replicas must agree on.
