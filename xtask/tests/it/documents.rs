@@ -170,7 +170,8 @@ fn every_crate_has_a_description_and_a_module_comment() {
 #[test]
 fn only_a_release_has_a_released_version_and_all_packages_share_it() {
     let (version, changelog) = (env!("CARGO_PKG_VERSION"), read("CHANGELOG.md"));
-    let sections: Vec<_> = changelog.lines().filter_map(|line| line.strip_prefix("## ")).collect();
+    let headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
+    let sections: Vec<_> = headings.filter_map(|heading| heading.split(' ').next()).collect();
     match version.strip_suffix("-dev") {
         Some(next) => assert!(sections[0] == "Unreleased" && !sections.contains(&next)),
         None => assert_eq!(sections[0], version),
