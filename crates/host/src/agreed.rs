@@ -398,8 +398,8 @@ mod tests {
             }
         }
         found.sort();
-        let mut embedded: Vec<_> =
-            MODULES.iter().chain(TRACED_DATABASES).map(|(path, _)| PathBuf::from(path)).collect();
+        let all = MODULES.iter().chain(TRACED_DATABASES).chain(TIMED_CLOCKS);
+        let mut embedded: Vec<_> = all.map(|(path, _)| PathBuf::from(path)).collect();
         embedded.sort();
         assert_eq!(found, embedded);
     }
