@@ -264,7 +264,8 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
         console
             .note(format_args!("other requests may need `{name}` in --agree: without it, {loss}"));
     }
-    if rules.image.as_ref().is_some_and(|image| image.volumes.is_empty()) {
+    // A further image, such as a database, has its own volumes.
+    if rules.with.is_empty() && rules.image.as_ref().is_some_and(|image| image.volumes.is_empty()) {
         console.note("warning: these requests wrote no data; use --volume none only if none does");
     }
     last.notes.iter().for_each(|note| console.note(note));

@@ -13,7 +13,7 @@ use crate::{Console, Failure};
 use quorate_host::{program::Mechanism, route};
 use quorate_replica::{instance::is_read_only, reads::is_eligible};
 use quorate_types::Call;
-use std::{collections::BTreeSet, io::IsTerminal as _, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 /// How often the check is repeated with further settings.
 const ATTEMPTS_MAX: usize = 10;
@@ -102,7 +102,8 @@ impl Search<'_> {
         &self,
         settings: Settings,
     ) -> Result<(Attempt, Option<Attempt>), Failure> {
-        let (first, mut best) = (self.attempt(settings).await?, None);
+        let first = self.attempt(settings).await?;
+        let mut best = None;
         let mut guesses =
             vec![Guess::StartWait, Guess::Settle, Guess::Timers, Guess::FixedAddresses];
         for _ in 0..ATTEMPTS_MAX {
@@ -160,7 +161,7 @@ impl Search<'_> {
     }
 
     fn progress(&self, text: &str) {
-        if !self.console.is_json() && std::io::stderr().is_terminal() {
+        if !self.console.is_json() {
             self.console.note(text);
         }
     }
