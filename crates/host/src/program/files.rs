@@ -11,6 +11,7 @@
 //! HOME/with/NAME/   the same for a further image
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
+//! HOME/emptied-at   when an erasure last emptied that output
 //! HOME/opened       the machine's files that it uses; written by the tracer
 //! HOME/lock         locked by the guard while any of its processes runs
 //! ```

@@ -16,6 +16,7 @@
 
 mod erasure;
 mod limits;
+mod outputs;
 mod status;
 
 pub(crate) use erasure::{Errand, probe_path};
@@ -40,7 +41,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
-use tracing::info;
+use tracing::{info, warn};
 
 /// How often the pruner checks for exchanges that have become too old, or tries again.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -65,6 +66,7 @@ pub(crate) struct Pruner {
     /// `None` without any limit, or if the log can never be pruned.
     limits: Option<KeepLimits>,
     deadline: Option<Deadline>,
+    data: PathBuf,
     archive: Option<PathBuf>,
     epoch: watch::Receiver<PrunedEpoch>,
     writer: String,
@@ -98,6 +100,7 @@ impl Pruner {
             reader: reader.clone(),
             limits,
             deadline: Deadline::of(config),
+            data: config.data().to_owned(),
             archive: config.archive(),
             epoch,
             writer: config.owner().replica.to_string(),
@@ -174,9 +177,13 @@ impl Pruner {
         Ok(below > pruned || wrote)
     }
 
-    /// Erases the program's states that precede the log. Returns what prevents that.
+    /// Erases the program's old output, and its states that precede the log. Returns what prevents
+    /// the latter.
     fn erase_states(&self, pruned: u64) -> Option<Obstacle> {
-        self.deadline.as_ref()?;
+        let deadline = self.deadline.as_ref()?;
+        if let Err(error) = outputs::expire(&self.data, deadline.age, wall_clock()) {
+            warn!("cannot empty the program's output: {error}");
+        }
         let checkpoints = self.epoch.borrow().checkpoints.clone()?;
         let error = checkpoints.erase_before(pruned).err()?;
         Some(Obstacle { code: error.code(), reason: error.to_string() })

@@ -58,7 +58,7 @@ pub(super) struct Overdue {
 }
 
 pub(super) struct Deadline {
-    age: Duration,
+    pub(super) age: Duration,
     probe_path: String,
     /// Whether the responses that are kept for retries expire.
     drops_answers: bool,
