@@ -1,7 +1,7 @@
 //! Empties the files with a program's output in time for `log.erase_after_days`.
 //!
-//! An access log or a database's error may quote a request, and a replay prints that again until the
-//! next checkpoint. That comes at half of the deadline, so the output lasts the other half at most.
+//! An access log or a database's error may quote a request, and a replay prints that again until
+//! the next checkpoint. That comes at half of the deadline, so output may last the other half.
 
 use quorate_system::files;
 use quorate_types::UnixMillis;
