@@ -31,8 +31,7 @@ pub(super) const DESCRIPTOR: i32 = 999;
 const HEADER_AT: u64 = 4_096;
 #[cfg(target_arch = "x86_64")]
 pub(super) const NOTES_AT: u64 = HEADER_AT + 64;
-const IS_STEADY_AT: u64 = HEADER_AT + 128;
-const HAS_TIMERS_AT: u64 = IS_STEADY_AT + 8;
+const RULES_AT: u64 = HEADER_AT + 128;
 pub(super) const ROWS_AT: u64 = 8_192;
 pub(super) const ROWS: u64 = 1_024;
 pub(super) const ROW_BYTES: u64 = 32;
@@ -51,6 +50,9 @@ pub(super) struct ClockFile {
     lease_end: Duration,
     /// Whether the time of written files follows the header.
     has_file_time: bool,
+    is_steady: bool,
+    /// With the mechanism `timers`, the wall clock's time at which the monotonic clocks began.
+    boot_ns: Option<u64>,
 }
 
 impl ClockFile {
@@ -61,13 +63,14 @@ impl ClockFile {
         file.set_len(ROWS_AT + ROWS * ROW_BYTES)?;
         fcntl_add_seals(&file, SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL)?;
         let behaviour = Behaviour::of(rules);
-        file.write_all_at(&u64::from(behaviour.has_steady_clock).to_ne_bytes(), IS_STEADY_AT)?;
         Ok(Self {
             file,
             starts: RequestStarts::new(behaviour),
             current: RequestStart::default(),
             lease_end: Duration::ZERO,
             has_file_time: rules.edition >= preload::EDITION_MIN,
+            is_steady: behaviour.has_steady_clock,
+            boot_ns: None,
         })
     }
 
@@ -94,10 +97,7 @@ impl ClockFile {
 
     /// Sets the time of a program with the mechanism `timers`, which follows no messages.
     pub(super) fn show(&mut self, time: LoggedTime) -> io::Result<()> {
-        if self.current.number == 0 {
-            let rules = [1, time.boot_ns()].map(u64::to_ne_bytes);
-            self.file.write_all_at(rules.as_flattened(), HAS_TIMERS_AT)?;
-        }
+        self.boot_ns.get_or_insert(time.boot_ns());
         let number = nanoseconds(time.now);
         self.current = RequestStart { number, agreed: time.of_files, time: time.now };
         self.lease_end = Duration::MAX;
@@ -106,6 +106,10 @@ impl ClockFile {
 
     /// Writes the header. The message must have been sent, or a row could be ahead of the tracer.
     pub(super) fn publish(&self) -> io::Result<()> {
+        // The rules never change, but what a program writes over them must not outlast a request.
+        let rules =
+            [self.is_steady.into(), self.boot_ns.is_some().into(), self.boot_ns.unwrap_or(0)];
+        self.file.write_all_at(rules.map(u64::to_ne_bytes).as_flattened(), RULES_AT)?;
         let words =
             [self.current.number, nanoseconds(self.current.time), nanoseconds(self.lease_end)];
         let mix = |sum: u64, word: u64| word.wrapping_add(sum).wrapping_mul(0x9e37_79b9_7f4a_7c15);
