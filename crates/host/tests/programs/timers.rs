@@ -93,11 +93,15 @@ pub(crate) fn each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_
     let expected = "wall 0 456505, nanosleep 3 0, absolute 4 0, past 0 0, short 0 0, futex 5 1, \
         poll 2 0, select 6 0, epoll 8 0, socket 9 1, timerfd 3 1, turns 7 3, gettime 0 1, \
         interrupted 4 6, continued 10 0, alarm 0 9, sigtimedwait 10 1, timer 11 0, spin 2 0";
-    for further in [Mechanism::Namespaces, Mechanism::FixedAddresses] {
+    // A spin on the monotonic clock takes a million reads, and without the file each is a stop.
+    for (further, line) in [
+        (Mechanism::Namespaces, "exec timed/kinds monotonic {port}"),
+        (Mechanism::FixedAddresses, "exec timed/kinds {port}"),
+    ] {
         let site = site();
         fs::create_dir(site.path("shop/timed")).unwrap();
         compile(&site, "timed/kinds");
-        let Some(plan) = plan(&site, "exec timed/kinds {port}", &[further]) else { continue };
+        let Some(plan) = plan(&site, line, &[further]) else { continue };
         let answer = block_on(async {
             let mut instance = Instance::start(plan, call_rules()).await;
             instance.get(HOUR_MS, "/").await.unwrap()

@@ -115,7 +115,8 @@ int main(int count, char **arguments) {
     descriptors();
     timer_descriptor();
     signals();
-    while (now(CLOCK_MONOTONIC) < began + 2 * MS) continue;
+    clockid_t spun = count > 2 ? CLOCK_MONOTONIC : CLOCK_REALTIME;
+    for (long end = now(spun) + 2 * MS; now(spun) < end;) continue;
     show("spin", 0);
     fclose(out);
     pause();
