@@ -224,8 +224,8 @@ impl Join {
                     Some(config) => return Ok((config, answers.status)),
                     None => Failure::failed(
                         "join-unlisted",
-                        "neither the newest epoch nor an accepted proposal admits this member's \
-                         keys",
+                        "that gateway knows no epoch or accepted proposal with this member's \
+                         keys yet",
                     )
                     .hint("`quorate proposals URL` shows what the change waits for"),
                 },
@@ -252,8 +252,9 @@ fn deadline_warning(own: Option<u64>, theirs: Option<u64>) -> Option<String> {
         return None;
     }
     Some(format!(
-        "that member erases requests after {days} days. If you have agreed on that, set \
-         `erase_after_days = {days}` under [log] in quorate.toml before you start"
+        "the member whose gateway you have named erases requests after {days} days. If you have \
+         agreed on that, set `erase_after_days = {days}` under [log] in quorate.toml before you \
+         start"
     ))
 }
 

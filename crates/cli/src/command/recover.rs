@@ -158,10 +158,16 @@ impl Recover {
         old: &Config,
         console: &Console,
     ) -> Result<LateMember, Failure> {
-        self.own.check_timeouts()?;
         member.share_versions = old.file().instance.share_versions;
-        if !self.own.names_program() && !self.own.has_own_instance() {
-            member.program = saved_member::first_version(old, console)?;
+        match self.own.unnamed_program() {
+            Some(given) if old.program().is_some() => {
+                member.program = saved_member::first_version(old, console)?;
+                if let Some(saved) = &mut member.program {
+                    saved.start_timeout_ms = given.start_timeout_ms.or(saved.start_timeout_ms);
+                    saved.call_timeout_ms = given.call_timeout_ms.or(saved.call_timeout_ms);
+                }
+            }
+            _ => self.own.check_timeouts()?,
         }
         if self.secret.is_empty() {
             self.secret = saved_member::secrets(old, console);

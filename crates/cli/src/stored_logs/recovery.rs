@@ -33,7 +33,7 @@ fn a_recovery_needs_only_a_backup_and_a_members_folder_without_its_data() {
     for name in ["a", "b", "c", "d"] {
         first_run(name).unwrap();
     }
-    let second_run = || home.run(&format!("{RECOVER} --dir ~/a {SIGNED}"));
+    let second_run = || home.run(&format!("{RECOVER} --dir ~/a --start-time 181 {SIGNED}"));
     assert_eq!(second_run().unwrap_err().code, "join-settings");
     let link = home.path("cluster/r0/program");
     std::os::unix::fs::symlink(home.path("program"), &link).unwrap();
@@ -41,6 +41,8 @@ fn a_recovery_needs_only_a_backup_and_a_members_folder_without_its_data() {
     fs::remove_file(link).unwrap();
     rename("program", "cluster/r0/program");
     second_run().unwrap();
+    let written = fs::read_to_string(home.path("a/quorate.toml")).unwrap();
+    assert!(written.contains("start_timeout_ms = 181000"), "{written}");
 
     for file in ["program/stamps", "keys/common.key"] {
         let read = |folder| fs::read(home.path(folder).join(file)).unwrap();

@@ -4,7 +4,7 @@ use super::metrics::InstanceProblem;
 use crate::{
     agreed::AgreedError,
     call::instance::NoAnswer,
-    program::{Program, ProgramError},
+    program::{Program, ProgramError, versions::UNKNOWN_FIRST},
 };
 use quorate_replica::{difference::Difference, instance::Mismatch};
 use quorate_types::{Digest, Index};
@@ -31,11 +31,7 @@ pub(crate) enum StateLoss {
     #[error(transparent)]
     Program(#[from] ProgramError),
     /// The log switches to a version of the program that this replica does not have.
-    #[error(
-        "the log switches to version {0} of the service's program, which is missing here: unless \
-         this member fetches it (`copy.share_versions`), repeat its `quorate deploy` here, with \
-         the same --image, or --run and --files"
-    )]
+    #[error("{}", missing_version_text(.0))]
     MissingVersion(Digest),
     /// The replica restarted or lost its disk, so it does not know what the instance executed.
     #[error("the replica restarted, and does not know what the instance has executed")]
@@ -107,6 +103,19 @@ impl From<Mismatch> for StateLoss {
             Mismatch::ExecutedAlone => Self::ExecutedAlone,
         }
     }
+}
+
+fn missing_version_text(version: &Digest) -> String {
+    if *version == UNKNOWN_FIRST {
+        let text = "this member has joined without the service's program, and waits until other \
+                    members send it (`copy.share_versions`)";
+        return text.to_owned();
+    }
+    format!(
+        "the log switches to version {version} of the service's program, which is missing here: \
+         this member fetches it if `copy.share_versions` is \"both\"; otherwise repeat its \
+         `quorate deploy` here, with the same --image, or --run and --files"
+    )
 }
 
 impl StateLoss {
