@@ -23,6 +23,8 @@ TIMEOUT_S = 120
 JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # printed by bash
 # The doctor's command depends on the machine's speed and mechanisms.
 DOCTORS_COMMAND = re.compile(r"\nall responses were equal with:\n\n.*\n\n")
+# So does what it tries on the way.
+DOCTORS_PROGRESS = re.compile(r"trying --|checking a slow start")
 
 
 def parse_commands(readme):
@@ -99,6 +101,7 @@ class Shell:
             results = DOCTORS_COMMAND.sub("", out.read_text())
             output = [*results.splitlines(), *err.read_text().splitlines()]
             output = [line for line in output if not JOB_NOTICE.match(line)]
+            output = [line for line in output if not DOCTORS_PROGRESS.match(line)]
             is_waiting = is_background(command) and missing_lines(output, expected)
             if not is_waiting or time.monotonic() > deadline:
                 return output, code
