@@ -103,7 +103,7 @@ def main():
     if len(sys.argv) > 2:
         control = listen(sys.argv[2], ControlHandler)
         threading.Thread(target=control.serve_forever, daemon=True).start()
-    print(f"orders at {sys.argv[1]}", flush=True)
+    print(f"orders at {sys.argv[1]}\n", end="", flush=True)  # One write, so that lines do not mix.
     server.serve_forever()
 
 
