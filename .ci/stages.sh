@@ -195,8 +195,9 @@ stage_mounts() {
 # Builds the README's binary, the release binary, and the example whose instructions are counted.
 stage_release() {
     cargo build --locked --profile quick
-    run_cargo build --locked --release --package quorate-cli --package quorate-sim \
-        --bin quorate --example stages
+    # An example brings the features of the tests, so the binary has a command of its own.
+    cargo build --locked --release --package quorate-cli --package quorate-sim --example stages
+    run_cargo build --locked --release
     [ "$SEEDED" -eq 0 ] || { echo "the release binary contains seeded bugs"; return 1; }
     "$TARGET/release/quorate" version --verbose
     executed "$ARTIFACTS" "units built for the release binary"
