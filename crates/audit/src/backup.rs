@@ -272,7 +272,9 @@ pub fn failure(error: &BackupError) -> Error {
 
 /// Hashes everything below a folder: names, contents, executable bits and the targets of links.
 fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Error> {
-    let (mut hash, mut bytes, mut waiting) = (Sha256::default(), 0, vec![PathBuf::new()]);
+    let mut hash = Sha256::default();
+    let mut bytes = 0;
+    let mut waiting = vec![PathBuf::new()];
     while let Some(name) = waiting.pop() {
         let full_path = root.join(&name);
         let failed = |error: io::Error| Error::file(&full_path, &error);

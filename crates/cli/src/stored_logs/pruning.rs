@@ -17,7 +17,8 @@ const POLICY: &str = "cluster/policy.txt";
 /// Opens a folder with 907 entries, lets `change` alter its log, and only then audits it.
 async fn audit_after(change: impl FnOnce(&Path, Log<FileDisk>)) -> AuditResult<String> {
     let home = Unpacked::new("stored/format-2/cluster.tar.xz");
-    let (dir, policies) = (home.path("cluster/r0/data"), home.policies(POLICY));
+    let dir = home.path("cluster/r0/data");
+    let policies = home.policies(POLICY);
     let folder = DataFolder::open(dir.clone(), policies.first()).unwrap();
     let log = Log::open(
         FileDisk::open(dir.join("log")).unwrap(),
@@ -26,7 +27,8 @@ async fn audit_after(change: impl FnOnce(&Path, Log<FileDisk>)) -> AuditResult<S
     change(&dir.join("log"), log.unwrap().log);
     let mut source = LogSource::Folder(Box::new(folder));
     let listener = Listener::new(|_event| {});
-    let (services, replayer) = (Default::default(), Replayer::Service(None));
+    let services = Default::default();
+    let replayer = Replayer::Service(None);
     let scope = Default::default();
     let report = audit(&policies, &mut source, scope, &services, replayer, &listener);
     Ok(AuditReport::new(&policies, report.await?).text())
