@@ -64,25 +64,32 @@ fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_
 #[test]
 fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on() {
     let script = tempfile::NamedTempFile::new().unwrap();
-    let dropping = "[ $1 = load ] || sed -i s/rooibos// rows";
+    let dropping = "[ $1 = load ] || sed -i s/rooibos//g rows";
     fs::write(script.path(), SCRIPT.replace("FAULT", dropping)).unwrap();
     let script = format!("--dump={}", script.path().display());
     let options = [&script, "--checkpoint-entries=10", "--dump-entries=10"];
     let Some((fixture, _dev)) = Fixture::shop_from(&noisy_shop(), &options) else { return };
-    let write_until = |what: &str, is_met: &dyn Fn() -> bool| {
+    let order_until = |item: &str, what: &str, is_met: &dyn Fn() -> bool| {
+        let mut count = 0;
         wait_for(what, || {
-            fixture.post("/orders", "tea");
+            count += 1;
+            fixture.post("/orders", &format!("{item}{count}"));
             std::thread::sleep(std::time::Duration::from_millis(300));
             is_met()
         });
     };
-    write_until("a signed dump", &|| fixture.signed(0) > 0);
+    order_until("tea", "a signed dump", &|| fixture.signed(0) > 0);
 
-    fixture.post("/orders", "rooibos");
-    let hold = || fixture.status(0).as_ref().and_then(hold_in);
-    write_until("a hold", &|| hold().is_some());
-    assert!(hold().unwrap().contains("after a dump, GET /orders no longer shows"));
+    // One dump may have been rehearsed before the first such order, so they must keep coming.
+    // Two holds prevent a quorum. Plain checkpoints may overtake a slower replica's rehearsals.
+    let hold = |replica| fixture.status(replica).as_ref().and_then(hold_in);
+    let holds = || Vec::from_iter((0..4).filter_map(hold));
+    order_until("rooibos", "two holds", &|| holds().len() >= 2);
+    for reason in holds() {
+        assert!(reason.contains("after a dump, GET /orders no longer shows"), "{reason}");
+    }
+    fixture.post("/orders", "rooibos-held");
     let held_at = fixture.checkpoint(0);
-    write_until("a plain checkpoint", &|| fixture.checkpoint(0) > held_at);
-    assert!(fixture.get("/orders").contains("rooibos"));
+    order_until("tea", "a plain checkpoint", &|| fixture.checkpoint(0) > held_at);
+    assert!(fixture.get("/orders").contains("rooibos-held"));
 }
