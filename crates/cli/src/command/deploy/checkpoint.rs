@@ -1,6 +1,6 @@
 //! `deploy --again`, where that is a vote for a checkpoint, and not the deployment of a copy.
 
-use super::{POLL_PERIOD, Progress, ROLLOUT_TIMEOUT, proposal::Proposal};
+use super::{POLL_PERIOD, Progress, proposal::Proposal, rollout::is_overdue};
 use crate::{Console, Failure, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DeploymentStatus, NewVersion};
@@ -32,7 +32,7 @@ pub(super) async fn wait(
                 decided = entry;
                 break;
             }
-            if began.elapsed() >= ROLLOUT_TIMEOUT {
+            if is_overdue(instance, began.elapsed()) {
                 let reason = instance.and_then(|instance| instance.reason.as_deref());
                 let message = format!(
                     "r{} does not serve from the checkpoint yet: {}",

@@ -9,6 +9,14 @@ use std::time::Duration;
 /// How long a replica may take to skip an obstacle, or to fetch a small state beyond it.
 const RESCUE_TIME: Duration = Duration::from_secs(12);
 
+/// Whether the command stops waiting for an instance. A slow start or a large dump takes longer
+/// than usual, and the replica itself limits that time.
+pub(super) fn is_overdue(instance: Option<&InstanceStatus>, waited: Duration) -> bool {
+    let is_switching =
+        instance.is_some_and(|instance| instance.switching && instance.code.is_none());
+    waited >= ROLLOUT_TIMEOUT && !is_switching
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct Rollout<'a> {
     pub(super) version: &'a str,
@@ -23,7 +31,7 @@ impl Rollout<'_> {
         if let Some(instance) = &status.instance {
             self.check_instance(&name, instance, waited)?;
         }
-        if waited < ROLLOUT_TIMEOUT {
+        if !is_overdue(status.instance.as_ref(), waited) {
             return Ok(());
         }
         let message = format!("{name} does not run the new version yet");
@@ -69,6 +77,20 @@ impl Rollout<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_switch_is_awaited_until_it_fails() {
+        let instance = serde_json::json!({ "url": "", "standing": "restoring", "switching": true });
+        let switching: InstanceStatus = serde_json::from_value(instance).unwrap();
+        assert!(!is_overdue(Some(&switching), ROLLOUT_TIMEOUT * 10));
+
+        let failed = InstanceStatus { code: Some("dump-failed".into()), ..switching.clone() };
+        let replaying = InstanceStatus { switching: false, ..switching };
+        for instance in [Some(&failed), Some(&replaying), None] {
+            assert!(!is_overdue(instance, ROLLOUT_TIMEOUT / 2));
+            assert!(is_overdue(instance, ROLLOUT_TIMEOUT));
+        }
+    }
 
     #[test]
     fn another_missing_version_is_named_long_before_the_timeout() {
