@@ -49,6 +49,15 @@ pub(crate) struct Curl {
     /// A header, as `Name: value`
     #[arg(short = 'H', long = "header", value_name = "HEADER")]
     headers: Vec<String>,
+    /// A name and a password, for the header `Authorization: Basic`
+    #[arg(short, long, value_name = "NAME:PASSWORD")]
+    user: Option<String>,
+    /// Has no effect, because there is no progress meter
+    #[arg(short = 's', long = "silent", hide = true)]
+    _silent: bool,
+    /// Has no effect, because errors are always shown
+    #[arg(short = 'S', long = "show-error", hide = true)]
+    _show_error: bool,
     /// Data to send; `@FILE` reads a file and `@-` reads standard input, both without line ends. As
     /// in curl, several values are joined with `&`, and the default `Content-Type` is
     /// `application/x-www-form-urlencoded`
@@ -404,6 +413,9 @@ impl Curl {
         } else if body.is_some() {
             default("content-type", "application/x-www-form-urlencoded");
         }
+        if let Some(user) = &self.user {
+            default("authorization", &basic_authorization(user)?);
+        }
         default("user-agent", concat!("quorate/", env!("CARGO_PKG_VERSION")));
         let method = match &self.method {
             Some(method) => method.clone(),
@@ -445,4 +457,41 @@ fn parse_header(text: &str) -> Result<(String, String), Failure> {
             .hint("write it as 'Name: value'")
     })?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
+fn basic_authorization(user: &str) -> Result<String, Failure> {
+    if !user.contains(':') {
+        return Err(Failure::usage("header-form", "--user has no password")
+            .hint("write it as NAME:PASSWORD, or as NAME: if the password is empty"));
+    }
+    Ok(format!("Basic {}", STANDARD.encode(user)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        curl: Curl,
+    }
+
+    fn authorizations(options: &[&str]) -> Result<Vec<String>, Failure> {
+        let Line { curl } = Line::parse_from([&["curl", "http://shop.example/"], options].concat());
+        let mut fields = curl.call(&parse_url(&curl.url)?)?.fields;
+        fields.retain(|(name, _value)| name.eq_ignore_ascii_case("authorization"));
+        Ok(fields.into_iter().map(|(_name, value)| value).collect())
+    }
+
+    #[test]
+    fn a_login_is_written_as_for_curl() {
+        // The example of RFC 7617.
+        let login = authorizations(&["-sS", "-u", "Aladdin:open sesame"]).unwrap();
+        assert_eq!(login, ["Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="]);
+        let both = authorizations(&["-u", "a:b", "-H", "Authorization: Bearer c"]).unwrap();
+        assert_eq!(both, ["Bearer c"]);
+        assert_eq!(authorizations(&["-u", "Aladdin"]).unwrap_err().code, "header-form");
+    }
 }
