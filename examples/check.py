@@ -24,7 +24,7 @@ JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # p
 # The doctor's command depends on the machine's speed and mechanisms.
 DOCTORS_COMMAND = re.compile(r"\nall responses were equal with:\n\n.*\n\n")
 # So does what it tries on the way.
-DOCTORS_PROGRESS = re.compile(r"trying --|checking a slow start")
+DOCTORS_PROGRESS = re.compile(r"trying --|checking (two instances|a slow start|replays)")
 
 
 def parse_commands(readme):

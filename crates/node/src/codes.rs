@@ -606,8 +606,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          would change what old requests did. Restore the setting. Do not remove the data.";
     "disk-lost":
         "The vote log is gone. The replica neither votes nor leads until it has rejoined. It \
-         fetches the state from the others by itself, so keep a quorum of them running. If no \
-         quorum has intact disks, only `quorate recover` helps. See docs/repair/disaster.md.";
+         fetches the state from the others by itself, so keep a quorum of them running. Its \
+         return adds a few hundred empty entries, and can change the primary. If no quorum has \
+         intact disks, only `quorate recover` helps. See docs/repair/disaster.md.";
     "replay-long":
         "After a restart or a crash, a program executes all requests since its last checkpoint or \
          deployment again. If one request crashes all instances, the service is down for that \

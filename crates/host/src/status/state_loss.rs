@@ -112,9 +112,9 @@ fn missing_version_text(version: &Digest) -> String {
         return text.to_owned();
     }
     format!(
-        "the log switches to version {version} of the service's program, which is missing here: \
-         this member fetches it if `copy.share_versions` is \"both\"; otherwise repeat its \
-         `quorate deploy` here, with the same --image, or --run and --files"
+        "the log switches to version {version} of the service's program, which is missing here. \
+         Usually this member fetches it by itself, and `quorate status` shows the progress. If it \
+         cannot, repeat that version's `quorate deploy` here"
     )
 }
 

@@ -46,7 +46,7 @@ fn summary(rehearsal: &Rehearsal, is_partial: bool) -> String {
         (Some(reason), _) => format!("untested  {reason}"),
         (None, 0) if is_partial => "rehearsed nothing: no other request shows written data".into(),
         (None, 0) => "rehearsed nothing: no logged request shows written data".to_owned(),
-        (None, 1) => "rehearsed 1 request still shows its data".to_owned(),
-        (None, count) => format!("rehearsed {count} requests still show their data"),
+        (None, 1) => "rehearsed 1 sampled request, which still shows its data".to_owned(),
+        (None, count) => format!("rehearsed {count} sampled requests, which still show their data"),
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
     let volatile = rules.volatile.iter().map(|it| ("--volatile-field", Some(it.clone())));
     let given = values
         .into_iter()
-        .chain(spec.image.iter().flat_map(added_volumes).map(|path| ("--volume", Some(path))))
+        .chain(added_volumes(spec).into_iter().map(|path| ("--volume", Some(path))))
         .chain(spec.further.iter().flat_map(further_options))
         .chain(scripts.map(|script| ("--dump", Some(script))))
         .chain(volatile)
@@ -74,8 +74,10 @@ fn further_options(
 }
 
 /// Returns the values of `--volume`.
-fn added_volumes(ImageSpec { image, rules, .. }: &ImageSpec) -> Vec<String> {
-    if rules.volumes.is_empty() {
+fn added_volumes(spec: &ProgramSpec) -> Vec<String> {
+    let Some(ImageSpec { image, rules, .. }) = &spec.image else { return Vec::new() };
+    // Beside a database, an image needs no volume.
+    if rules.volumes.is_empty() && spec.further.is_empty() {
         return vec![Preamble::NONE.to_owned()];
     }
     rules.volumes.difference(&image.declared_volumes(&[])).cloned().collect()

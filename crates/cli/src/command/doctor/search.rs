@@ -169,6 +169,7 @@ impl Search<'_> {
     async fn attempt(&self, mut settings: Settings) -> Result<Attempt, Failure> {
         let (replay, launcher) = (self.replay, Launcher::new(self.replay.recording.as_ref())?);
         let calls = replay.calls(launcher.start_time());
+        self.progress("checking two instances, one after the other");
         let mut first = launcher.instance(&settings, 0).await?;
         let expected = first.send_all(&calls).await;
         if let Err(failure) = first.check_plain().await {
@@ -196,12 +197,13 @@ impl Search<'_> {
                 has_paused = true;
                 let minutes = (2 * self.pause + FURTHER_STARTS * seen.start).as_secs().div_ceil(60);
                 self.progress(&format!(
-                    "checking a slow start, a pause of {seconds} s and checkpoints, for about {minutes} min"
+                    "checking a slow start and a pause of {seconds} s; about {minutes} min are left"
                 ));
                 report =
                     timing.run(&launcher, &settings, seen.start.min(seen_second.start)).await?;
             }
             if report.is_clean() {
+                self.progress("checking replays and checkpoints");
                 if checkpoint::is_meaningful(&calls)
                     && !timing.avoid_pacing(&launcher, &mut settings, &expected).await?
                 {

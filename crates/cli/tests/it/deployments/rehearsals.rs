@@ -109,7 +109,7 @@ fn a_version_that_hides_data_or_does_not_start_gets_no_vote_but_the_way_back_doe
     assert_eq!(fixture.get("/orders"), TEAS);
 
     let harmless = fixture.deploy(&format!("true; {}", fixture.line)).exits(0);
-    assert!(harmless.stdout.contains("rehearsed 1 request still shows its data"), "{harmless:?}");
+    assert!(harmless.stdout.contains("rehearsed 1 sampled request, which still"), "{harmless:?}");
 }
 
 /// Tries every kind of socket. Its arguments are a port, a path and an abstract name.
