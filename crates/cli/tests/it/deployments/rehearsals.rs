@@ -154,7 +154,7 @@ fn a_rehearsal_reaches_no_other_process_and_leaves_nothing_after_a_kill() {
     let reach = format!("ls {folder}; {python} reach.py {port} {folder}/db {name}");
 
     let line = format!("{reach}; {}", fixture.line);
-    assert!(fixture.propose(&line).exits(0).stdout.contains("rehearsed 1 request"));
+    assert!(fixture.propose(&line).exits(0).stdout.contains("rehearsed 1 sampled"));
     let failed = fixture.propose(&format!("{reach}; exit 3")).exits(0);
     assert!(failed.stdout.contains("untested  the program may need a server"), "{failed:?}");
     assert_eq!(reached(), [false; 4]);
