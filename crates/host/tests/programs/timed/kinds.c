@@ -115,6 +115,8 @@ int main(int count, char **arguments) {
     descriptors();
     timer_descriptor();
     signals();
+    /* While this thread has a socket with a timeout, each of its calls is a stop. */
+    close(idle[0]);
     clockid_t spun = count > 2 ? CLOCK_MONOTONIC : CLOCK_REALTIME;
     for (long end = now(spun) + 2 * MS; now(spun) < end;) continue;
     show("spin", 0);
