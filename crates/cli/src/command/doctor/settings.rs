@@ -68,8 +68,7 @@ impl Settings {
     pub(super) fn add_mechanisms(&mut self, wanted: &BTreeSet<Mechanism>) -> bool {
         let Service::Managed(spec) = &mut self.service else { return false };
         let present = spec.rules().mechanisms.unwrap_or_default();
-        let new: BTreeSet<_> =
-            wanted.difference(&present).copied().filter(|it| it.check().is_ok()).collect();
+        let new: BTreeSet<_> = wanted.difference(&present).copied().filter(is_offered).collect();
         if new.is_empty() || !present.contains(&Mechanism::Trace) {
             return false;
         }
@@ -152,6 +151,11 @@ impl Settings {
             .filter_map(|notice| notice.warning(quorate_gateway::Audience::Operators))
             .collect()
     }
+}
+
+/// Whether this machine offers the mechanism, and those that it includes.
+fn is_offered(mechanism: &Mechanism) -> bool {
+    Mechanism::complete([*mechanism].into()).iter().all(|needed| needed.check().is_ok())
 }
 
 fn is_in_volume(spec: &ImageSpec, folder: &str) -> bool {
