@@ -76,6 +76,12 @@ impl User {
         output.into()
     }
 
+    /// Runs a shell script in the home directory, which must succeed.
+    pub(crate) fn shell(&self, script: &str) {
+        let status = Command::new("sh").args(["-ec", script]).current_dir(&self.home).status();
+        assert!(status.unwrap().success(), "{script}");
+    }
+
     /// Returns a path in the home directory.
     pub(crate) fn path(&self, name: &str) -> String {
         self.home.path().join(name).to_str().unwrap().to_owned()

@@ -1,23 +1,27 @@
 //! An application's image runs beside that of its database.
 
 use super::Fixture;
-use crate::running::{gateway, pid, wait_for};
-use quorate_host::program::parent_of;
+use crate::{
+    binary::User,
+    running::{gateway, pid, wait_for},
+};
+use quorate_host::program::{Mechanism, parent_of};
 use rustix::process::{Signal, getpid, kill_process};
 use std::{fs, iter::successors, thread};
 
-/// Writes `app.tar`, `cache.tar`, and two releases of the database.
+/// Writes `app.tar`, `cache.tar`, two releases of the database, and `bare.tar` without a volume.
 const SAVE: &str = r#"
     mkdir -p root/bin root/etc root/data saved; tools=$(which sh mv); cp $tools root/bin
     cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
     cc -o root/bin/rows counter.c; cc -o root/bin/front front.c; cp root/bin/rows root/bin/cache
     echo 'hosts: files' >root/etc/nsswitch.conf; echo 0 >root/data/count
+    volumes='"/data": {}'
     save() {
         echo $4 >root/etc/zone; tar -C root -cf saved/layer.tar .
         echo '{"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids":
             ["sha256:'$(sha256sum saved/layer.tar | cut -c-64)'"]},
             "config": {"WorkingDir": "/data", "Cmd": ["sh", "-c", "'$2'"],
-            "ExposedPorts": {"'$3'/tcp": {}}, "Volumes": {"/data": {}}}}' >saved/config.json
+            "ExposedPorts": {"'$3'/tcp": {}}, "Volumes": {'$volumes'}}}' >saved/config.json
         echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' >saved/manifest.json
         tar -C saved -cf $1.tar .
     }
@@ -25,7 +29,8 @@ const SAVE: &str = r#"
     named='read it </proc/sys/kernel/hostname; [ $it = cache ]'
     save cache "cd /data; $named && exec cache 6379" 6379 0
     save db-1 'exec rows 5432' 5432 1
-    save db-2 'exec rows 5432' 5432 2"#;
+    save db-2 'exec rows 5432' 5432 2
+    volumes=; save bare 'exec front' 80 0"#;
 
 /// Each release adds itself to the count, so that a response shows who has saved and loaded.
 const SCRIPT: &str = "#!/bin/sh -e
@@ -56,7 +61,7 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
     fixture.user.write("counter.c", include_str!("counter.c"));
     fixture.user.write("front.c", include_str!("front.c"));
     fixture.user.write("dump.sh", SCRIPT);
-    fixture.shell(SAVE);
+    fixture.user.shell(SAVE);
     let url = gateway(&fixture.ready, 0);
     let deploy = |options: &str| {
         let line = format!("deploy --image app.tar {options} {url}");
@@ -96,4 +101,22 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
     wait_for("the fetched version", || {
         fs::read_to_string(&count).is_ok_and(|text| text.trim() == "2103")
     });
+}
+
+#[test]
+fn the_doctor_reports_its_progress_and_wants_no_volume_beside_a_database() {
+    if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces]) {
+        return;
+    }
+    let user = User::new();
+    user.write("counter.c", include_str!("counter.c"));
+    user.write("front.c", include_str!("front.c"));
+    user.shell(SAVE);
+    user.write("requests", "{\"method\": \"POST\", \"path\": \"/\"}\n".repeat(3));
+    let line = "doctor determinism --image bare.tar --with db=db-1.tar --replay requests --pause 0";
+    let run = user.line(line).exits(0);
+    let command = run.stdout.lines().find(|line| line.contains("quorate dev")).unwrap();
+    assert!(command.contains("--with db=") && command.contains("--checkpoint-entries"), "{run:?}");
+    assert!(!command.contains("--volume") && !run.stderr.contains("--volume"), "{run:?}");
+    assert!(run.stderr.contains("checking replays and checkpoints"), "{run:?}");
 }

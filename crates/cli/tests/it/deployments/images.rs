@@ -40,7 +40,7 @@ fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() 
     fixture.user.write("counter.c", include_str!("counter.c"));
     fixture.user.write("start", START);
     fixture.user.write("shop.env", "export ZONE='7'\r\n");
-    fixture.shell(SAVE);
+    fixture.user.shell(SAVE);
     let url = gateway(&fixture.ready, 0);
     let run = |line: &str| fixture.user.run(&Vec::from_iter(line.split(' ')));
     run(&format!("deploy --image 1.tar {url}")).fails(1, "program-options");
@@ -60,7 +60,7 @@ fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() 
 
     let outsider = User::new();
     let files = "backup cluster/policy.txt cluster/r2/keys/common.key";
-    fixture.shell(&format!("cp -a {files} {}", outsider.path("")));
+    fixture.user.shell(&format!("cp -a {files} {}", outsider.path("")));
     let audit =
         ["audit", "--output=json", "--policy=policy.txt", "--secret", "common.key", "backup"];
     let report = outsider.run(&audit).exits(0).json();

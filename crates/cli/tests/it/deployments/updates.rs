@@ -3,7 +3,7 @@
 use super::Fixture;
 use crate::running::{gateway, wait_for};
 use quorate_testing::skip_for_mechanism;
-use std::{fs, process::Command};
+use std::fs;
 
 impl Fixture {
     pub(super) fn has(&self, mechanism: &str) -> bool {
@@ -13,18 +13,6 @@ impl Fixture {
             skip_for_mechanism(true, format!("this machine lacks the mechanism {mechanism}"));
         }
         is_used
-    }
-
-    pub(super) fn shell(&self, script: &str) {
-        let mut shell = Command::new("sh");
-        assert!(
-            shell
-                .args(["-ec", script])
-                .current_dir(self.user.home.path())
-                .status()
-                .unwrap()
-                .success()
-        );
     }
 
     fn warnings(&self, i: usize) -> String {
@@ -38,8 +26,8 @@ fn a_changed_data_file_library_and_command_are_named_until_the_next_deployment()
     if !fixture.has("trace") {
         return;
     }
-    fixture.shell("mkdir machine; cd machine; echo 7 >zone; cp /bin/cat cat");
-    fixture.shell("cc -shared -o machine/zone.so -xc /dev/null");
+    fixture.user.shell("mkdir machine; cd machine; echo 7 >zone; cp /bin/cat cat");
+    fixture.user.shell("cc -shared -o machine/zone.so -xc /dev/null");
     let paths =
         ["zone.so", "cat", "zone"].map(|name| fixture.user.path(&format!("machine/{name}")));
     let [library, cat, zone] = &paths;
@@ -52,7 +40,7 @@ fn a_changed_data_file_library_and_command_are_named_until_the_next_deployment()
     fixture.kill(1);
     fixture.wait_for_count(1);
     assert_eq!(fixture.warnings(1), "[]");
-    fixture.shell("for file in machine/*; do echo >>$file; done");
+    fixture.user.shell("for file in machine/*; do echo >>$file; done");
     fixture.kill(2);
     wait_for("the warning", || fixture.warnings(2).contains("3 of the system files"));
     assert!(paths.iter().all(|path| fixture.warnings(2).contains(path)));
@@ -76,7 +64,7 @@ fn a_chain_adopts_a_root_and_each_request_keeps_the_root_that_executed_it() {
         return;
     }
     fixture.user.write("counter.c", include_str!("counter.c"));
-    fixture.shell(PACK);
+    fixture.user.shell(PACK);
     let url = gateway(&fixture.ready, 0);
     let line = "[ ! -e /usr/bin/env ] && ! (: >/etc/new) && exec counter {port}";
     fixture.count(0).exits(0);
