@@ -208,6 +208,12 @@ fn find_shown_data(calls: &[Call], plain: &[CallResult], run: &Run) -> ShownData
     found
 }
 
+/// Whether a repeated write has got its first answer again, as from a counter that began anew.
+fn has_begun_anew(calls: &[Call], plain: &[CallResult], call: &Call, answer: &CallResult) -> bool {
+    let first = calls.iter().zip(plain).find(|(earlier, _)| earlier.request == call.request);
+    is_write(&call.request) && first.is_some_and(|(_, first)| changes(first, answer).is_empty())
+}
+
 fn judge(
     calls: &[Call],
     (plain, unwritten): (&[CallResult], &BTreeMap<usize, CallResult>),
@@ -217,22 +223,25 @@ fn judge(
     let shown = find_shown_data(calls, plain, one);
     let mut doubt = None;
     let answers = plain.iter().zip(one.answers.iter().zip(&other.answers));
-    for (position, (call, (plain, (one, other)))) in calls.iter().zip(answers).enumerate() {
+    for (position, (call, (usual, (one, other)))) in calls.iter().zip(answers).enumerate() {
         let Request { method, path, .. } = &*call.request;
         let reason = format!(
             "after a restart from its files, the program answers {method} {path} differently"
         );
         let disagreements = compare(one, other, [0; 2]);
-        let changed = changes(plain, one);
+        let changed = changes(usual, one);
         let is_denied = |answer: &CallResult| answer.as_ref().is_ok_and(is_denial);
-        if disagreements.is_empty() && is_denied(one) && !is_denied(plain) {
+        if disagreements.is_empty() && is_denied(one) && !is_denied(usual) {
             notes.push(format!("{reason}; {ENDS_SESSIONS}"));
             return None;
         }
         // A value that each start draws is equal in no two of these runs.
         let is_unwritten =
             unwritten.get(&position).is_some_and(|none| changes(none, one).is_empty());
-        let is_lost = is_unwritten || shown == ShownData::Lost(position);
+        let is_reset = !changed.is_empty()
+            && shown != ShownData::Kept
+            && has_begun_anew(calls, plain, call, one);
+        let is_lost = is_unwritten || is_reset || shown == ShownData::Lost(position);
         let loss = if is_lost { changed.first() } else { None };
         if let Some(Difference { location, values: [before, after], .. }) =
             loss.or(disagreements.first())
@@ -364,6 +373,21 @@ mod tests {
             assert_eq!(verdict.map(|verdict| verdict.is_ok()), expected, "{notes:?}");
             assert_eq!(notes.is_empty(), note.is_empty());
             assert!(notes.concat().contains(note), "{notes:?}");
+        }
+    }
+
+    #[test]
+    fn a_write_that_gets_its_first_answer_again_has_lost_its_count() {
+        let read = Request::clone(&replay::probes().requests[0]);
+        let write = Request { method: "POST".into(), ..read };
+        let calls = vec![replay::call(1, UnixMillis(0), write.into()); 3];
+        let answer = |text: &str| Ok(Response::new(200).with_body("text/plain", text.to_owned()));
+        let plain = ["1", "2", "3"].map(answer);
+        for (last, expected) in [("3", Some(true)), ("1", Some(false)), ("9f3c", None)] {
+            let run = |()| Run { answers: ["1", "2", last].map(answer).into(), ..Run::default() };
+            let runs = [(); 2].map(run);
+            let verdict = judge(&calls, (&plain, &BTreeMap::new()), &runs, &mut Vec::new());
+            assert_eq!(verdict.map(|verdict| verdict.is_ok()), expected, "{last}");
         }
     }
 
