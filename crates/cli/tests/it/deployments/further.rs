@@ -9,7 +9,8 @@ use quorate_host::program::{Mechanism, parent_of};
 use rustix::process::{Signal, getpid, kill_process};
 use std::{fs, iter::successors, thread};
 
-/// Writes `app.tar`, `cache.tar`, two releases of the database, and `bare.tar` without a volume.
+/// Writes `app.tar`, `cache.tar`, and two releases of the database. The doctor gets `bare.tar`,
+/// which has no volume, and `spared.tar`, a database that [`kill_databases`] does not find.
 const SAVE: &str = r#"
     mkdir -p root/bin root/etc root/data saved; tools=$(which sh mv); cp $tools root/bin
     cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
@@ -30,6 +31,7 @@ const SAVE: &str = r#"
     save cache "cd /data; $named && exec cache 6379" 6379 0
     save db-1 'exec rows 5432' 5432 1
     save db-2 'exec rows 5432' 5432 2
+    save spared 'exec cache 5432' 5432 1
     volumes=; save bare 'exec front' 80 0"#;
 
 /// Each release adds itself to the count, so that a response shows who has saved and loaded.
@@ -113,8 +115,8 @@ fn the_doctor_reports_its_progress_and_wants_no_volume_beside_a_database() {
     user.write("front.c", include_str!("front.c"));
     user.shell(SAVE);
     user.write("requests", "{\"method\": \"POST\", \"path\": \"/\"}\n".repeat(3));
-    let line = "doctor determinism --image bare.tar --with db=db-1.tar --replay requests --pause 0";
-    let run = user.line(line).exits(0);
+    let options = "--image bare.tar --with db=spared.tar --replay requests --pause 0";
+    let run = user.line(&format!("doctor determinism {options}")).exits(0);
     let command = run.stdout.lines().find(|line| line.contains("quorate dev")).unwrap();
     assert!(command.contains("--with db=") && command.contains("--checkpoint-entries"), "{run:?}");
     assert!(!command.contains("--volume") && !run.stderr.contains("--volume"), "{run:?}");
