@@ -208,8 +208,8 @@ fn find_shown_data(calls: &[Call], plain: &[CallResult], run: &Run) -> ShownData
     found
 }
 
-/// Whether a repeated write has got its first answer again, as from a counter that began anew.
-fn has_begun_anew(calls: &[Call], plain: &[CallResult], call: &Call, answer: &CallResult) -> bool {
+/// Whether a repeated write has got its first answer again, as from a counter that was reset.
+fn is_first_answer(calls: &[Call], plain: &[CallResult], call: &Call, answer: &CallResult) -> bool {
     let first = calls.iter().zip(plain).find(|(earlier, _)| earlier.request == call.request);
     is_write(&call.request) && first.is_some_and(|(_, first)| changes(first, answer).is_empty())
 }
@@ -240,7 +240,7 @@ fn judge(
             unwritten.get(&position).is_some_and(|none| changes(none, one).is_empty());
         let is_reset = !changed.is_empty()
             && shown != ShownData::Kept
-            && has_begun_anew(calls, plain, call, one);
+            && is_first_answer(calls, plain, call, one);
         let is_lost = is_unwritten || is_reset || shown == ShownData::Lost(position);
         let loss = if is_lost { changed.first() } else { None };
         if let Some(Difference { location, values: [before, after], .. }) =
