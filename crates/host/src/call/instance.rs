@@ -187,6 +187,11 @@ impl ServiceInstance {
         program.set_call_timeout(self.rules.call_timeout).await;
         self.timers = program.timers_of_call(self.rules.call_timeout * REPLAY_TIMEOUT_FACTOR);
         program.begin_request(call.time, call.seed).await;
+        if program.has_unfinished_timers().await {
+            // One may be its idle timeout, and a request that meets the close counts as executed.
+            self.connection = None;
+            self.transport = None;
+        }
     }
 
     /// Makes the instance execute one request.

@@ -263,6 +263,7 @@ pub(crate) fn timers_still_fire_beside_a_thread_that_spins() {
         let program = instance.program.process().unwrap();
         program.set_call_timeout(Duration::from_millis(100)).await;
         program.begin_request(UnixMillis(GENESIS.0 + 2_000), sha256(b"")).await;
+        // The first request's connection reaches its idle timeout just before this one.
         instance.get(3_000, "/sleep").await.unwrap();
     });
     assert_eq!(site.plan().notices.all(), [Notice::NeverIdle].into());

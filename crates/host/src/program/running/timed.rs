@@ -34,6 +34,12 @@ impl Program {
         Some((self.timeline.clone()?, pace))
     }
 
+    /// Returns whether the program never rests, so that its timers fire without a wait for them.
+    pub(crate) async fn has_unfinished_timers(&self) -> bool {
+        let Some(timeline) = &self.timeline else { return false };
+        timeline.lock().await.settler.has_given_up()
+    }
+
     /// Moves the clock to a request with this seed. Its timers draw from another one.
     pub(super) async fn catch_up(&mut self, timeline: &Timeline, time: UnixMillis, seed: Digest) {
         let mut timers = timeline.lock().await;

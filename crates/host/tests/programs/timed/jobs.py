@@ -9,6 +9,7 @@ import threading
 import time
 
 SAVED = pathlib.Path("saved")
+SPINNING = threading.Event()
 state = {"late": 0, "ticks": 0, "fills": 0, "until": 0.0, "last": 0}
 
 
@@ -42,6 +43,7 @@ def handle(path):
     elif path == "/crash":
         threading.Timer(2, os._exit, [3]).start()
     elif path == "/spin":
+        SPINNING.set()
         threading.Thread(target=spin).start()
     elif path == "/poll":
         time.sleep(600)
@@ -59,6 +61,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
+
+    def finish(self):
+        # As on a busy machine, the connection closes some time after its timeout.
+        if SPINNING.is_set():
+            sum(range(20_000_000))
+        super().finish()
 
 
 def stop(*_):
