@@ -29,7 +29,8 @@ const CHECKPOINT_ENTRIES: u64 = 10_000;
 const FURTHER_STARTS: u32 = 10;
 
 const SLOW_RESTARTS: &str = "warning: the program finishes writes after its responses, so restarts \
-    are slow: a replay must repeat the clients' pauses";
+    are slow: a replay must repeat the clients' pauses; let it finish each write before it \
+    responds";
 
 /// A setting that no finding calls for. It stays only if it helps.
 #[derive(Clone, Copy)]
