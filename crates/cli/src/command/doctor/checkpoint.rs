@@ -392,6 +392,22 @@ mod tests {
     }
 
     #[test]
+    fn a_count_that_was_reset_is_no_loss_if_a_later_answer_shows_the_written_data() {
+        let read = Request::clone(&replay::probes().requests[0]);
+        let write = Request { method: "POST".into(), body: "oolong".into(), ..read.clone() };
+        let requests = [write.clone(), read.clone(), write, read];
+        let calls = requests.map(|request| replay::call(1, UnixMillis(0), request.into()));
+        let answer = |text: &str| Ok(Response::new(200).with_body("text/plain", text.to_owned()));
+        for (page, expected) in [("oolong", Some(true)), ("welcome", Some(false))] {
+            let plain = ["1", page, "2", page].map(answer);
+            let answers = ["1", page, "1", page].map(answer);
+            let runs = [(); 2].map(|()| Run { answers: answers.to_vec(), ..Run::default() });
+            let verdict = judge(&calls, (&plain, &BTreeMap::new()), &runs, &mut Vec::new());
+            assert_eq!(verdict.map(|verdict| verdict.is_ok()), expected, "{page}");
+        }
+    }
+
+    #[test]
     fn only_the_files_that_differ_are_named() {
         let run = |hash| Run {
             files: [("work/db".into(), Digest::ZERO), ("work/log".into(), Digest([hash; 32]))]
