@@ -306,7 +306,7 @@ impl ServiceInstance {
                 self.transport = Some(transport);
             }
             Ok(response) => response.connection = None,
-            Err(NoAnswer::TimedOut(_)) => timers.0.on_timeout().await,
+            Err(NoAnswer::TimedOut(_)) => timers.0.on_timeout(timeout).await,
             Err(_) => {}
         }
         result

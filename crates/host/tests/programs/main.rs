@@ -106,6 +106,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     timers::unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum
     timers::a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save
     timers::a_long_poll_is_named_and_moves_the_clock_no_faster_than_real_time
+    timers::a_long_poll_that_is_busy_at_its_timeout_is_named_but_no_slow_request
     timers::timers_still_fire_beside_a_thread_that_spins
     timers::a_timer_that_ends_the_program_is_named_and_keep_killed_keeps_its_files
     a_daemon_gets_its_signal_after_the_program_has_exited

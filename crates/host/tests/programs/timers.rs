@@ -254,6 +254,19 @@ pub(crate) fn a_long_poll_is_named_and_moves_the_clock_no_faster_than_real_time(
     assert_eq!(site.plan().notices.all(), [Notice::LongPoll].into());
 }
 
+pub(crate) fn a_long_poll_that_is_busy_at_its_timeout_is_named_but_no_slow_request() {
+    for (path, expected) in [("/watch", &[Notice::LongPoll][..]), ("/compute", &[])] {
+        let site = site();
+        let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+        block_on(async {
+            let mut instance = Instance::start(plan, with_timeout(2_000)).await;
+            instance.set_live().await;
+            assert!(matches!(instance.get(1_000, path).await, Err(NoAnswer::TimedOut(_))));
+        });
+        assert_eq!(Vec::from_iter(site.plan().notices.all()), expected, "{path}");
+    }
+}
+
 pub(crate) fn timers_still_fire_beside_a_thread_that_spins() {
     let site = site();
     let Some(plan) = plan(&site, PYTHON, &[]) else { return };

@@ -56,6 +56,7 @@ impl Timeline {
             time: LoggedTime { now: start + lead + STEADY_OFFSET, of_files: start, start },
             guards: Vec::new(),
             settler: Settler::new(plan.notices.clone()),
+            last_rest: None,
         })))
     }
 
@@ -68,11 +69,13 @@ impl Timeline {
         self.lock().await.run(pace, is_awaited).await
     }
 
-    /// Notes that a call has timed out.
-    pub(crate) async fn on_timeout(&self) {
-        let settler = &mut self.lock().await.settler;
-        if settler.is_idle() {
-            settler.notices.post(Notice::LongPoll);
+    /// Notes that a call has timed out after this long.
+    pub(crate) async fn on_timeout(&self, timeout: Duration) {
+        let mut timers = self.lock().await;
+        // At this moment, a program that waits may be busy with one of its timers.
+        let has_waited = timers.last_rest.is_some_and(|rest| rest.elapsed() < timeout / 2);
+        if has_waited || timers.settler.is_idle() {
+            timers.settler.notices.post(Notice::LongPoll);
         }
     }
 }
@@ -116,6 +119,8 @@ pub(super) struct Timers {
     /// In the order of their start.
     guards: Vec<TimedGuard>,
     pub(super) settler: Settler,
+    /// When a timer last fired because the program rested while it was awaited.
+    last_rest: Option<Instant>,
 }
 
 impl Timers {
@@ -203,6 +208,9 @@ impl Timers {
                 self.move_to(next);
                 self.order(TimerOrder::At(next));
                 last_step = Instant::now();
+                if !self.settler.has_given_up() {
+                    self.last_rest = Some(last_step);
+                }
                 self.settler.wait_briefly(LOOK_PERIOD_MIN).await;
             }
         }

@@ -29,6 +29,12 @@ def spin():
         os.sched_yield()
 
 
+def watch():
+    while True:
+        time.sleep(0.001)
+        sum(range(1_000_000))
+
+
 def handle(path):
     if path == "/later":
         threading.Timer(0.03, finish_job).start()
@@ -47,6 +53,11 @@ def handle(path):
         threading.Thread(target=spin).start()
     elif path == "/poll":
         time.sleep(600)
+    elif path == "/watch":
+        watch()
+    elif path == "/compute":
+        time.sleep(0.001)
+        spin()
     return "{late} {last} {ticks} {fills} ".format(**state) + str(time.time_ns() // 10**6)
 
 
