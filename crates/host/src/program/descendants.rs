@@ -3,6 +3,13 @@
 //! This process is a subreaper: a descendant whose parent exits becomes its child. So it only has
 //! to kill its own children repeatedly. Only it reaps them, so their ids are not reused meanwhile.
 
+use nix::{
+    poll::{PollFd, PollFlags, poll},
+    sys::{
+        signal::{SIGCHLD, SigSet},
+        signalfd::{SfdFlags, SignalFd},
+    },
+};
 use quorate_system::ptrace::{Resume, resume};
 use rustix::{
     io::Errno,
@@ -11,12 +18,16 @@ use rustix::{
 use std::{
     collections::BTreeMap,
     fs, io,
+    os::fd::AsFd as _,
     thread::sleep,
     time::{Duration, Instant},
 };
 
 /// How long to wait for killed processes. One that hangs on a disk exits by itself later.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest pause between two rounds of kills.
+const KILL_PAUSE_MS: u8 = 1;
 
 /// How many consecutive samples must be idle. One sample can miss work that moves between threads.
 pub(super) const IDLE_SAMPLES: u32 = 5;
@@ -51,8 +62,19 @@ pub(super) fn kill_all() {
             // They run as another user. The guard, which is not confined, kills them next.
             return;
         }
-        sleep(Duration::from_millis(1));
+        if pause_until_exit().is_err() {
+            sleep(Duration::from_millis(KILL_PAUSE_MS.into()));
+        }
     }
+}
+
+/// Pauses briefly, but not beyond a child's exit: a program that has ended must not seem to rest.
+/// The supervisor has blocked that signal.
+fn pause_until_exit() -> nix::Result<()> {
+    let exits = SignalFd::with_flags(&SigSet::from(SIGCHLD), SfdFlags::SFD_NONBLOCK)?;
+    poll(&mut [PollFd::new(exits.as_fd(), PollFlags::POLLIN)], KILL_PAUSE_MS)?;
+    exits.read_signal()?;
+    Ok(())
 }
 
 /// Kills a process and all its descendants, without waiting for them.

@@ -285,7 +285,9 @@ pub(crate) fn timers_still_fire_beside_a_thread_that_spins() {
 pub(crate) fn a_timer_that_ends_the_program_is_named_and_keep_killed_keeps_its_files() {
     for is_named in [false, true] {
         let site = site();
-        let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+        // The guard has to kill the other process before it ends.
+        let line = format!("sleep 9999999 & {PYTHON}");
+        let Some(plan) = plan(&site, &line, &[]) else { return };
         let keep_killed = is_named.then(|| site.add(&plan.command).to_string());
         let plan = ProgramPlan { saving: Saving { keep_killed, ..Saving::default() }, ..plan };
         block_on(async {
