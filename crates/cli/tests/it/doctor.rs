@@ -49,7 +49,7 @@ impl Instances {
 impl Run {
     #[track_caller]
     fn fails_in_json(self, code: &str) -> Self {
-        let error: Value = serde_json::from_str(&self.stderr).unwrap();
+        let error: Value = serde_json::from_str(&self.stderr).unwrap_or_default();
         assert_eq!(error["error"]["code"], code, "{self:?}");
         self.exits(1)
     }

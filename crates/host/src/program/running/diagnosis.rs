@@ -15,9 +15,9 @@ use std::{
     os::unix::fs::MetadataExt as _,
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
-/// A delay is split into this many freezes, which are spread over most of the usual start.
+/// A delay is split into this many freezes.
 const FREEZES: u32 = 10;
 
 impl Program {
@@ -65,8 +65,9 @@ impl Program {
         let port = self.launch().await?;
         let guard = self.guard_id();
         let slow_down = async {
-            for _ in 0..FREEZES {
-                sleep(usual / (FREEZES + 3)).await;
+            let began = Instant::now();
+            for offset in freeze_offsets(usual, delay) {
+                sleep_until(began + offset).await;
                 // The guard keeps running, so that it can still stop the program.
                 let _frozen = guard.map(|it| Frozen::new(process_tree(it).split_off(1)));
                 sleep(delay / FREEZES).await;
@@ -78,6 +79,13 @@ impl Program {
             never = slow_down => match never {},
         }
     }
+}
+
+/// Returns when each freeze begins. They cover all of a start, because an application's own code
+/// runs last, after its runtime and its libraries have loaded.
+fn freeze_offsets(usual: Duration, delay: Duration) -> impl Iterator<Item = Duration> {
+    let first = usual / FREEZES / 2;
+    (0..FREEZES).map(move |number| first + (usual + delay) / FREEZES * number)
 }
 
 /// Processes that are stopped until this is dropped.
@@ -101,5 +109,20 @@ impl Frozen {
 impl Drop for Frozen {
     fn drop(&mut self) {
         self.signal(Signal::CONT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_tenth_of_a_start_gets_one_freeze() {
+        let (usual, delay) = (Duration::from_secs(1), Duration::from_secs(20));
+        let time_run = |(earlier, offset): (u32, Duration)| {
+            offset.saturating_sub(delay / FREEZES * earlier).as_millis()
+        };
+        let times = Vec::from_iter((0..).zip(freeze_offsets(usual, delay)).map(time_run));
+        assert_eq!(times, [50, 150, 250, 350, 450, 550, 650, 750, 850, 950]);
     }
 }
