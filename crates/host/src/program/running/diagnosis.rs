@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn each_tenth_of_a_start_gets_one_freeze() {
-        let (usual, delay) = (Duration::from_secs(1), Duration::from_secs(20));
+        let usual = Duration::from_secs(1);
+        let delay = Duration::from_secs(20);
         let time_run = |(earlier, offset): (u32, Duration)| {
             offset.saturating_sub(delay / FREEZES * earlier).as_millis()
         };
