@@ -90,9 +90,9 @@ stage_documentation() {
 TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/programs/database.py
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
-    examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life .ci/guide
+    examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
-    .ci/session/hosts/operate.py .ci/session/hosts/tier.py .ci/session/hosts/shop.py"
+    tests/session/hosts/operate.py tests/session/hosts/tier.py tests/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
     examples/outbox"
 
@@ -105,7 +105,7 @@ stage_scripts() {
     "$tools/venv/bin/pip" install --quiet --requirement .ci/types/requirements.txt
     git ls-files -z '*.py' | xargs -0 "$tools/venv/bin/ruff" check --no-cache
     # docs/verify.sh splits words and compares numbers as text on purpose.
-    { git ls-files -z '*.sh' ':!docs/verify.sh'; git grep -lz '^#!/.*bash$' -- .ci; } |
+    { git ls-files -z '*.sh' ':!docs/verify.sh'; git grep -lz '^#!/.*bash$' -- .ci tests; } |
         xargs -0 "$tools/venv/bin/shellcheck" --external-sources --severity warning
     # The code 2 says that this machine lacks the JDK that built the jar.
     crates/host/agreed/java/build.sh --check || [ $? = 2 ]
@@ -318,7 +318,7 @@ stage_guide() {
     "${private[@]}" mount -t tmpfs tmpfs /srv || skipped "mounting is not permitted"
     python3 -m pip install --quiet --upgrade --target "$LOGS/flask" \
         --requirement examples/services/flask/requirements.txt
-    "${private[@]}" python3 -B .ci/guide/check.py "$BINARY" "$LOGS/flask" | tee "$LOGS/guide.log"
+    "${private[@]}" python3 -B tests/guide/check.py "$BINARY" "$LOGS/flask" | tee "$LOGS/guide.log"
     executed "$(count_after commands < "$LOGS/guide.log")" "commands of the guide ran as printed"
 }
 
@@ -374,7 +374,7 @@ stage_services() {
     if command -v node > /dev/null; then readmes+=(examples/outbox/README.md); fi
     python3 examples/check.py "$TARGET/debug/quorate" 8600 "${readmes[@]}" |
         tee "$LOGS/services.log"
-    QUORATE="$BUILT/debug/quorate" .ci/languages/check
+    QUORATE="$BUILT/debug/quorate" tests/languages/check
     executed "$(count_after commands < "$LOGS/services.log")" \
         "commands of services in other languages"
 }
@@ -390,10 +390,10 @@ stage_session() {
     has_postgres || skipped "PostgreSQL cannot be installed"
     command -v npm > /dev/null || skipped "npm is not installed"
     mkdir -p "$tools"
-    cp .ci/session/package.json .ci/session/package-lock.json "$tools"
+    cp tests/session/package.json tests/session/package-lock.json "$tools"
     npm ci --silent --no-audit --no-fund --prefix "$tools"
     [ -x "$tools/venv/bin/pip" ] || python3 -m venv "$tools/venv"
-    "$tools/venv/bin/pip" install --quiet --requirement .ci/session/requirements.txt
+    "$tools/venv/bin/pip" install --quiet --requirement tests/session/requirements.txt
     QUORATE_POSTGRES=required QUORATE_DRIVERS=required \
         QUORATE_PYTHON="$tools/venv/bin/python" QUORATE_NODE_MODULES="$tools/package.json" \
         cargo test --locked --workspace --lib gate::tests::drivers 2>&1 | tee "$LOGS/session-passed.log"
@@ -409,7 +409,7 @@ stage_session() {
         QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
             NODE_MODULES="$tools/node_modules" examples/session/applications/check.sh
         # The exit code 3 says that namespaces are not permitted.
-        local operate=("$tools/venv/bin/python" -B .ci/session/hosts/operate.py "$BINARY")
+        local operate=("$tools/venv/bin/python" -B tests/session/hosts/operate.py "$BINARY")
         "${operate[@]}" flask || [ $? -eq 3 ]
         ! command -v mvn > /dev/null || "${operate[@]}" spring || [ $? -eq 3 ]
     fi
@@ -421,9 +421,9 @@ stage_session() {
 stage_organisations() {
     local quorate=$BUILT/debug/quorate jobs=() job failed=0
     type curl openssl > /dev/null
-    .ci/six-organisations "$quorate" 9400 pbft kv &
+    tests/six-organisations "$quorate" 9400 pbft kv &
     jobs+=($!)
-    .ci/six-organisations "$quorate" 9410 pbft program &
+    tests/six-organisations "$quorate" 9410 pbft program &
     jobs+=($!)
     for job in "${jobs[@]}"; do wait "$job" || failed=1; done
     [ $failed -eq 0 ]
@@ -468,7 +468,7 @@ stage_comet() {
     build_cometbft
     QUORATE_COMETBFT=$COMETBFT QUORATE_COMETBFT_TESTS=required \
         cargo test --locked --workspace --test it cometbft 2>&1 | tee "$LOGS/comet-passed.log"
-    QUORATE_COMETBFT=$COMETBFT .ci/six-organisations "$BUILT/debug/examples/counter" 9000 \
+    QUORATE_COMETBFT=$COMETBFT tests/six-organisations "$BUILT/debug/examples/counter" 9000 \
         cometbft counter
     executed "$(count_passed "$LOGS/comet-passed.log")" "tests with CometBFT"
 }
@@ -488,7 +488,7 @@ stage_situations() {
 
 # Lets operators follow the manual in a random order, while clients write.
 stage_life() {
-    local life=(.ci/life/life.py --binary "$BINARY" --port 9000)
+    local life=(tests/life/life.py --binary "$BINARY" --port 9000)
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || install_package libfaketime
     "${life[@]}" --with checkpoints,reads
     "${life[@]}" --with layer2
@@ -505,7 +505,7 @@ stage_life() {
 
 # Lets all members' machines fail in each way.
 stage_failures() {
-    local life=(.ci/life/life.py --binary "$BINARY" --port 9000 --with "files,checkpoints") code=0
+    local life=(tests/life/life.py --binary "$BINARY" --port 9000 --with "files,checkpoints") code=0
     local steps=kill-process,crash-server,fail-save,fill-disk,flip-bit,sparse-file,disaster
     "${life[@]}" --worst --steps "$steps" --seed 1 || code=$?
     [ "$code" -ne 3 ] || skipped "mounting is not permitted"

@@ -2,7 +2,7 @@
 # Tests the modules that name requests for drivers. Each test is a request to a program behind
 # `quorate dev --session`. A program lists its tests at `/`.
 #
-# QUORATE is the binary. PYTHON and NODE_MODULES have the packages of .ci/session. The script uses
+# QUORATE is the binary. PYTHON and NODE_MODULES have the packages of tests/session. The script uses
 # PORT and the ports after it.
 
 set -euo pipefail

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Operates the session tier on six hosts as the manual says, while clients place orders.
 
-    .ci/session/hosts/operate.py BINARY flask|spring
+    tests/session/hosts/operate.py BINARY flask|spring
 
 It deploys, stops each part, and archives the audit log. No order may be lost or doubled. Neither
 the deployment, nor a sidecar's stop, nor a new file of the log may fail a request.

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Tests a cluster's whole life: operators follow the manual, while clients write with keys.
 
-    .ci/life/life.py --binary quorate --port 20000 --with checkpoints,reads
-    .ci/life/life.py --binary quorate --port 20000 --with checkpoints --steps prune,disaster
-    .ci/life/life.py --binary quorate --port 20000 --with files,checkpoints
+    tests/life/life.py --binary quorate --port 20000 --with checkpoints,reads
+    tests/life/life.py --binary quorate --port 20000 --with checkpoints --steps prune,disaster
+    tests/life/life.py --binary quorate --port 20000 --with files,checkpoints
 
 After each step, all members must be ready and in step. A verified read must show each answered
 write once and in order, and a repeat of an old key must execute nothing. At the end, the audits
