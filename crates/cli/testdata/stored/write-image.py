@@ -1,25 +1,31 @@
 #!/usr/bin/env python3
 """Has a release write a development cluster that runs an image with a volume and variables.
 
-    write-image.py QUORATE FOLDER
+    write-image.py [--with-dump] QUORATE FOLDER
 
 The image holds only `image.c`, compiled, and one initial value in its volume. The clients write past
 two checkpoints. Then the cluster stops, and FOLDER gets `cluster.tar.xz` and `expected.json`.
+
+With `--with-dump`, that store is a further image with a dump script, behind a program with `timers`.
+Both are `images.c`. The clients write past a checkpoint, a dump and another checkpoint.
 """
 
 from __future__ import annotations
 
+import argparse
 import hashlib
 import io
 import json
+import re
 import subprocess
-import sys
 import tarfile
 import tempfile
+import time
 import urllib.request
 from pathlib import Path
 
-PORT = 18_520
+PORT, PORT_WITH_DUMP = 18_520, 18_530
+INTERVAL_WITH_DUMP = 16
 INITIAL = "from the image"
 KEY = '"5b1f0c52-7a3e-4d9b-8c64-e2a90d7f3b18"'
 KEYED_HEADERS = {"Idempotency-Key": KEY, "Content-Type": "text/plain"}
@@ -37,15 +43,19 @@ def pack(files: dict[str, bytes]) -> bytes:
     return packed.getvalue()
 
 
-def build_image(work: Path) -> None:
+def compile_server(work: Path, source: str) -> bytes:
     options = ["-Os", "-static", "-nostdlib", "-ffreestanding", "-fno-stack-protector", "-s"]
-    source = Path(__file__).with_name("image.c")
-    subprocess.run(["cc", *options, "-o", work / "server", source], check=True)
-    layer = pack({"server": (work / "server").read_bytes(), "data/_kv_initial": INITIAL.encode()})
+    path = Path(__file__).with_name(source)
+    subprocess.run(["cc", *options, "-o", work / "server", path], check=True)
+    return (work / "server").read_bytes()
+
+
+def write_image(path: Path, files: dict[str, bytes], command: list[str], port: int) -> None:
+    layer = pack(files)
     process = {
-        "Cmd": ["/server"],
+        "Cmd": command,
         "Env": ["STORE=/data", "SECRET=overridden"],
-        "ExposedPorts": {"80/tcp": {}},
+        "ExposedPorts": {f"{port}/tcp": {}},
         "Volumes": {"/data": {}},
     }
     layers = {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}
@@ -54,42 +64,78 @@ def build_image(work: Path) -> None:
     name = f"{hashlib.sha256(encoded).hexdigest()}.json"
     manifest = json.dumps([{"Config": name, "Layers": ["layer.tar"]}]).encode()
     image = pack({"manifest.json": manifest, name: encoded, "layer.tar": layer})
-    (work / "image.tar").write_bytes(image)
+    path.write_bytes(image)
 
 
-def put(path: str, body: str, headers: dict[str, str]) -> int:
+def prepare_image(work: Path) -> str:
+    """Returns the options for `init`."""
+    files = {"server": compile_server(work, "image.c"), "data/_kv_initial": INITIAL.encode()}
+    write_image(work / "image.tar", files, ["/server"], 80)
+    return "--checkpoint-entries 20"
+
+
+def prepare_images(work: Path) -> str:
+    """Returns the options for `init`."""
+    server = {"server": compile_server(work, "images.c")}
+    write_image(work / "image.tar", {**server, "data/served": b""}, ["/server", "front"], 8000)
+    write_image(work / "db.tar", {**server, "data/_kv_initial": INITIAL.encode()}, ["/server"], 80)
+    (work / "dump").write_text("#!/server\n")
+    intervals = f"--checkpoint-entries {INTERVAL_WITH_DUMP} --dump-entries {2 * INTERVAL_WITH_DUMP}"
+    return f"--with db=db.tar --dump db=./dump --agree trace,namespaces,settle,timers {intervals}"
+
+
+def last_start(log: Path) -> int:
+    """Returns the entry at which an instance last started. The metrics show only dumps."""
+    return max(map(int, re.findall(r"was restored from=(\d+)", log.read_text())), default=0)
+
+
+def wait_for_checkpoint(work: Path, entry: int) -> None:
+    """Waits for the checkpoint that is due by this entry. Its votes would otherwise come late."""
+    due = entry - entry % INTERVAL_WITH_DUMP
+    deadline = time.monotonic() + 120
+    while any(last_start(work / f"cluster/r{number}/replica.log") < due for number in range(4)):
+        assert time.monotonic() < deadline, f"no checkpoint after entry {due}"
+        time.sleep(0.1)
+
+
+def put(port: int, path: str, body: str, headers: dict[str, str]) -> int:
     """Returns the entry of the write."""
-    url = f"http://127.0.0.1:{PORT}{path}"
+    url = f"http://127.0.0.1:{port}{path}"
     request = urllib.request.Request(url, body.encode(), headers, method="PUT")
     with urllib.request.urlopen(request, timeout=60) as response:
         assert response.status == 201
         return int(response.headers["quorate-index"])
 
 
-def write_values() -> dict[str, object]:
+def write_values(work: Path, port: int, has_dump: bool) -> dict[str, object]:
     values = {"initial": INITIAL}
     for number in range(48):
         key = f"k{number % 29}"
         values[key] = f"value {number} of {key}"
-        put(f"/kv/{key}", values[key], {})
-    index = put("/kv/keyed", "once", KEYED_HEADERS)
+        entry = put(port, f"/kv/{key}", values[key], {})
+        if has_dump:
+            wait_for_checkpoint(work, entry)
+            # Pauses of several lengths let the program's timer fire before some requests.
+            time.sleep(number % 4 * 0.02)
+    index = put(port, "/kv/keyed", "once", KEYED_HEADERS)
     headers = list(KEYED_HEADERS.items())
     keyed = {"path": "/kv/keyed", "headers": headers, "body": "once", "status": 201, "index": index}
     return {"values": values, "keyed": keyed}
 
 
-def main(quorate: Path, folder: Path, work: Path) -> None:
-    build_image(work)
+def main(quorate: Path, folder: Path, work: Path, has_dump: bool) -> None:
+    options = prepare_images(work) if has_dump else prepare_image(work)
+    port = PORT_WITH_DUMP if has_dump else PORT
     (work / "variables.env").write_text("SECRET=only-for-tests\n")
     environment = {"HOME": str(work)}
-    init = [str(quorate), "init", "--dir", "cluster", "--port", str(PORT), "--image", "image.tar"]
-    init += ["--env-file", "variables.env", "--checkpoint-entries", "20"]
+    init = [str(quorate), "init", "--dir", "cluster", "--port", str(port), "--image", "image.tar"]
+    init += ["--env-file", "variables.env", *options.split()]
     subprocess.run(init, cwd=work, env=environment, check=True)
     start = [str(quorate), "--output", "json", "dev", "--dir", "cluster"]
     with subprocess.Popen(start, cwd=work, env=environment, stdout=subprocess.PIPE) as dev:
         try:
             assert dev.stdout and json.loads(dev.stdout.readline())["event"] == "ready"
-            expected = write_values()
+            expected = write_values(work, port, has_dump)
         finally:
             dev.terminate()
     folder.mkdir(exist_ok=True)
@@ -98,5 +144,10 @@ def main(quorate: Path, folder: Path, work: Path) -> None:
     subprocess.run(archive, cwd=work, check=True)
 
 
+parser = argparse.ArgumentParser()
+parser.add_argument("--with-dump", action="store_true")
+parser.add_argument("quorate", type=Path)
+parser.add_argument("folder", type=Path)
+given = parser.parse_args()
 with tempfile.TemporaryDirectory() as temporary:
-    main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve(), Path(temporary))
+    main(given.quorate.resolve(), given.folder.resolve(), Path(temporary), given.with_dump)
