@@ -1,7 +1,7 @@
-//! Every name that a release has published still exists.
+//! Every name that the previous release has published still exists.
 //!
-//! `testdata/released-names.txt` lists the names, one per line, each after its kind. To add those
-//! of a new release, run this test with `QUORATE_RELEASE_NAMES=add`. It never removes a name.
+//! `testdata/released-names.txt` lists the names, one per line, each after its kind. At a release,
+//! run this test with `QUORATE_RELEASE_NAMES=add`. Remove a line only if the changelog says so.
 
 use crate::{
     binary::User,
