@@ -158,8 +158,11 @@ stage_limited() {
 # Runs the tests that start no cluster. A runner selects them, because selecting packages would
 # change the features of their dependencies, and so build them again.
 stage_units() {
-    cargo test --workspace --tests --config "target.'cfg(unix)'.runner='$PWD/.ci/without-clusters'" \
-        2>&1 | tee "$LOGS/units-passed.log"
+    local runner="target.'cfg(unix)'.runner='$PWD/.ci/without-clusters'" only
+    # Naming one package would build its dependencies again, with other features.
+    for only in yes no; do
+        ONLY_XTASK=$only cargo test --quiet --workspace --tests --config "$runner" 2>&1 || return
+    done | tee "$LOGS/units-passed.log"
     executed "$(count_passed "$LOGS/units-passed.log")" "tests without a cluster passed"
 }
 

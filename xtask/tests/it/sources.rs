@@ -1,6 +1,6 @@
 //! Checks what the source files may contain.
 
-use crate::tree::{TextFile, assert_none, code, files};
+use crate::tree::{TextFile, assert_none, code, files, read};
 
 /// The most characters in a line.
 const WIDTH_MAX: usize = 100;
@@ -151,6 +151,16 @@ fn names_of_tests_are_sentences() {
         violations.extend(named.map(|(index, _)| format!("{}:{}", source.path, index + 1)));
     }
     assert_none(violations, "test names that begin with test_");
+}
+
+#[test]
+fn the_outboxes_of_the_examples_are_copies_of_the_clients() {
+    for (copy, original) in [
+        ("examples/outbox/outbox.py", "clients/python/src/quorate_client/outbox.py"),
+        ("examples/outbox/outbox.mjs", "clients/javascript/src/outbox.mjs"),
+    ] {
+        assert!(read(copy) == read(original), "copy {original} to {copy}");
+    }
 }
 
 #[test]
