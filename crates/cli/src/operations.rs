@@ -18,8 +18,9 @@ use std::{
     time::Duration,
 };
 
-/// How long a replica may take to copy files, or to get an acceptance ordered.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
+/// A rehearsal replays the log since the last checkpoint, which no limit bounds. The listener is on
+/// this machine, so its end closes the connection.
+const REQUEST_TIMEOUT: Duration = Duration::MAX;
 
 /// The arguments that select the replicas.
 #[derive(clap::Args)]

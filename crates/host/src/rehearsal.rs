@@ -1,17 +1,18 @@
 //! Tries a switch on a sealed copy of the real data, before the replica votes for it.
 //!
 //! A rehearsal decides only its own replica's vote. No replay depends on it, so any release may
-//! improve it. Only evidence withholds a vote: lost data, a failed save, or a version that does not
-//! start. In doubt the verdict is *untested*.
+//! improve it. Lost data, a failed save or a version that does not start is a *fault*. A rehearsal
+//! that can tell nothing leaves a *doubt*. Both withhold the vote.
 //!
 //! Each module uses only those after it.
 //!
 //! | module | job |
 //! |---|---|
 //! | `hold` | stores why a replica withholds its vote for a checkpoint |
-//! | `rehearser` | runs one rehearsal at a time, within limits of time, room and memory |
+//! | `rehearser` | runs one rehearsal at a time, within limits of room and memory |
 //! | `scratch` | runs its sealed instances |
 //! | `script` | decides which instances start, and judges them |
+//! | `expecting` | finds out what the probes show before the switch |
 //! | `observer` | sends the probes, and logs in again |
 //! | `stage` | says what both need of a program |
 //! | `verdict` | puts the result into words |
@@ -23,6 +24,7 @@
 
 mod comparison;
 mod credentials;
+mod expecting;
 mod hold;
 mod logins;
 mod marks;
@@ -41,9 +43,10 @@ mod verdict;
 mod words;
 
 pub use comparison::is_denial;
-pub use hold::Hold;
+pub use hold::{Doubt, Hold};
 pub use marks::is_write;
 pub use rehearser::{RehearsalParts, Rehearser};
 pub use routes::DiscardedRoutes;
 pub use runs::ShownData;
+pub use scratch::NO_ROOM;
 pub use verdict::{Fault, FaultKind, Pass, Verdict};

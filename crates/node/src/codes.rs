@@ -402,6 +402,13 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          that has changed stops the replay. Switch the call off, or refuse it by adding `offline` \
          to --agree. If the program starts that server itself, name its port with --own-port. The \
          warning stays until another version is deployed.";
+    "deploy-untested":
+        "This replica could not rehearse the switch on a copy of the data, so it has cast no vote. \
+         The message names the cause, such as a full disk, or a systemd unit without `net` in \
+         RestrictNamespaces=. Fix that, and repeat the command. Or repeat it once more than f \
+         other members have voted, because one of them has then tested it. A rehearsal has no \
+         network, so a program that cannot start without another server needs --discard /, which \
+         skips the rehearsal.";
     "deploy-drops-data":
         "If the message names a request, the replica has rehearsed the switch on a copy of the \
          data. That request then lacked what clients wrote, or its user could not log in again. \
@@ -631,14 +638,15 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          same at enough replicas, their files differ, for example by times, ids or ports that were \
          not agreed. A database's always do, and need `--dump`.";
     "checkpoint-held":
-        "This replica has rehearsed the next checkpoint on a copy of the data, and the program \
-         then no longer showed what clients wrote, did not save, or did not start. So it does not \
-         vote, and without a quorum's votes there is no checkpoint. The program keeps serving, but \
-         the log grows, and nothing is erased. `quorate status --config FILE` names the request. \
-         If the data may go, list its route under `discard` in [copy], and restart the replica. \
-         Otherwise copy the data out through the service, and deploy a version that saves it. The \
-         hold also ends if two later rehearsals show that data. If only a dump is held, plain \
-         checkpoints go on: deploy another script.";
+        "This replica has rehearsed the next checkpoint on a copy of the data, and has found that \
+         it would lose data, or could not test it. So it does not vote, and without a quorum's \
+         votes there is no checkpoint. The program keeps serving, but the log grows, and nothing \
+         is erased. `quorate status --config FILE` says what would be lost, and how to go on. \
+         If the data may go, list its route or folder under `discard` in [copy], and restart the \
+         replica. Otherwise copy the data out through the service, and deploy a version that saves \
+         it. The hold also ends if two later rehearsals show that data. A replica that could not \
+         test tries again by itself, and follows the votes of more than f others. If only a dump \
+         is held, plain checkpoints go on: deploy another script.";
     "dump-script":
         "`--dump` takes `postgres`, `mariadb`, or a file of at most 32 KiB whose first line names \
          its interpreter, as `#!/bin/sh` does. A member that lacks a version's script gets it from \

@@ -259,7 +259,8 @@ impl<D: Disk> Follower<D> {
                     .await
                     .map_err(|it| it.to_string())?;
                 locked(lessons).pacing.note_answer(&call, Instant::now());
-                if !locked(lessons).matches(&self.history.rules, (index, &logged), answer) {
+                let rules = &self.history.rules;
+                if locked(lessons).difference(rules, (index, &logged), answer).is_some() {
                     // Before the first read, no read route can be the cause.
                     match running.has_served {
                         true => _ = differences.fetch_add(1, Relaxed),

@@ -16,6 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A new version may show less on a page. So a field must have lost this many marks, and all.
 const FIELD_MARKS_MIN: usize = 3;
 
+pub(super) const TOO_MANY_REQUESTS: u16 = 429;
+pub(super) const UNAVAILABLE: u16 = 503;
+
 /// What a probe got, after one redirect.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Answer {
@@ -88,7 +91,7 @@ impl Expectation {
     }
 
     /// Returns `None` for a probe that shows nothing, or may write.
-    pub(super) fn of(probe: &Probe, first: &Answer, second: &Answer) -> Option<Self> {
+    fn of(probe: &Probe, first: &Answer, second: &Answer) -> Option<Self> {
         // A missing resource may be a deleted one.
         let is_about_data = matches!(second.status, ..400 | 404 | 410) || second.is_denied;
         let is_stable = first == second;
@@ -123,12 +126,19 @@ pub(super) struct Expectations {
     pub(super) all: Vec<Expectation>,
     /// The positions of those that lack access, and so say nothing about marks.
     pub(super) dropped: BTreeSet<usize>,
+    /// A probe that was left out because it got no answer, or was told to come back later.
+    pub(super) unanswered: Option<Probe>,
 }
 
 impl Expectations {
-    pub(super) fn new(all: Vec<Expectation>) -> Self {
+    pub(super) fn of_passes(probes: &[Probe], [first, second]: [Vec<Answer>; 2]) -> Self {
+        let passes = probes.iter().zip(first.iter().zip(&second));
+        let all = Vec::from_iter(passes.filter_map(|(probe, (a, b))| Expectation::of(probe, a, b)));
         let dropped = (0..all.len()).filter(|position| all[*position].answer.is_denied).collect();
-        Self { all, dropped }
+        let is_put_off =
+            |answer: &Answer| [TOO_MANY_REQUESTS, UNAVAILABLE].contains(&answer.status);
+        let unanswered = second.iter().position(is_put_off).map(|at| probes[at].clone());
+        Self { all, dropped, unanswered }
     }
 
     /// Returns those that count, with their positions.

@@ -1,10 +1,11 @@
 //! Stores why a replica withholds its vote for a checkpoint.
 //!
-//! A hold must outlast a restart. Otherwise the growing log would make the rehearsal untested, or
-//! push the lost marks out of the sample, and the loss would follow.
+//! A hold must outlast a restart. Otherwise the growing log would push the lost marks out of the
+//! sample, and the loss would follow. A doubt stays in memory, because a restart finds it again.
 
 use super::{
     routes::DiscardedRoutes,
+    scratch::NO_ROOM,
     verdict::{Fault, FaultKind, Verdict},
 };
 use crate::{CheckpointKind, program::quote_for_shell};
@@ -34,6 +35,36 @@ pub struct Hold {
     /// The rehearsals since then that have shown its data.
     #[serde(skip)]
     passes: u8,
+}
+
+/// Why the last rehearsal could tell nothing. The replica then only follows f + 1 other votes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Doubt(String);
+
+impl Doubt {
+    /// Returns the doubt that a verdict leaves.
+    #[must_use]
+    pub fn after(verdict: &Verdict) -> Option<Self> {
+        let Verdict::Untested(reason) = verdict else { return None };
+        Some(Self(reason.clone()))
+    }
+
+    /// Whether the replica has no room for a dump either, whatever the others have found.
+    #[must_use]
+    pub fn lacks_room(&self) -> bool {
+        self.0 == NO_ROOM
+    }
+
+    /// Says what is at stake, and how to go on. It may end with the program's output.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        format!(
+            "it cannot be tested, and might lose any data that the program has not saved. Fix the \
+             cause, and the replica tries again by itself. Or go without rehearsals: set discard = \
+             [\"/\"] in [copy]. The cause: {}",
+            self.0
+        )
+    }
 }
 
 fn path_in(data: &Path, kind: CheckpointKind) -> PathBuf {
@@ -85,7 +116,7 @@ impl Hold {
                 let passes = hold.passes + 1;
                 (passes < PASSES_NEEDED).then_some(Self { passes, ..hold })
             }
-            (earlier, Verdict::Passed(_) | Verdict::Untested(_)) => {
+            (earlier, Verdict::Passed(_) | Verdict::Exempt(_) | Verdict::Untested(_)) => {
                 earlier.map(|hold| Self { passes: 0, ..hold })
             }
         }

@@ -1,13 +1,13 @@
 //! Sends the probes to an instance.
 
 use super::{
-    comparison::{Answer, Expectation, Expectations, Observation},
+    comparison::{Answer, Expectation, Expectations, Observation, UNAVAILABLE},
     credentials::{Credential, identity},
     logins::{Login, NewCredentials},
     marks::Marks,
     probes::{LoggedCalls, Probe, follow, is_allowed},
     routes::DiscardedRoutes,
-    stage::{Origin, Setback, Stage},
+    stage::{Origin, Replayed, Setback, Stage},
 };
 use quorate_types::{Index, Request};
 use std::{
@@ -19,8 +19,6 @@ use std::{
 
 /// All probes have the same seed.
 const PROBE_SEED: Index = Index(0);
-
-const UNAVAILABLE: u16 = 503;
 
 pub(super) struct Observer<'a, S, L> {
     pub(super) stage: &'a mut S,
@@ -54,6 +52,12 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
             _ => first.clone(),
         };
         Ok(Answer::of(&self.marks, request, [&first, &last]))
+    }
+
+    /// Starts a *control*: an instance that has all data, because it has had no restart.
+    pub(super) async fn start_control(&mut self) -> Result<(), Setback> {
+        self.stage.start(Origin::LastState).await?;
+        self.stage.replay(Replayed::All).await
     }
 
     /// Starts an instance, and looks what it shows.

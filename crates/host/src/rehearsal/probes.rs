@@ -57,6 +57,11 @@ pub(super) struct Probe {
 }
 
 impl Probe {
+    /// Returns its method and its path, for operators.
+    pub(super) fn name(&self) -> String {
+        format!("{} {}", self.request.method, self.request.path.escape_debug())
+    }
+
     fn derive(source: ProbeSource, Exchange { request, response }: &Exchange) -> Option<Self> {
         let request = match source.derivation {
             Derivation::Same if is_write(request) => Request::clone(request),

@@ -1,7 +1,7 @@
 //! Runs one rehearsal at a time, on a thread of its own, and ends it before it harms the replica.
 
 use super::{
-    probes::ENTRIES_MAX,
+    probes::{ENTRIES_MAX, LoggedCalls as _},
     routes::DiscardedRoutes,
     scratch::{NO_ROOM, Scratch},
     script::{Change, rehearse},
@@ -10,7 +10,7 @@ use super::{
 use crate::{
     CallHistory, CallRules, CheckpointKind, InstanceMetrics,
     program::{
-        ProgramPlan,
+        Preamble, ProgramPlan,
         states::{ScratchFiles, StartPoint},
         versions::ProgramVersions,
     },
@@ -20,7 +20,7 @@ use quorate_proof::Entry;
 use quorate_replica::instance::CallLog as _;
 use quorate_system::locked;
 use quorate_types::{Digest, Index, UnixMillis};
-use std::{fs, sync::Arc, thread, time::Duration};
+use std::{fs, pin::pin, sync::Arc, thread, time::Duration};
 use tokio::{
     runtime::Builder,
     sync::{Mutex, Notify, oneshot, watch},
@@ -28,12 +28,12 @@ use tokio::{
 };
 use tracing::{subscriber, warn};
 
-/// An operator's command waits for fifteen minutes.
-const TIME_MAX: Duration = Duration::from_secs(600);
-const TOO_LONG: &str = "a rehearsal would take more than ten minutes";
+const BROKEN: &str = "the replica's own instance does not serve";
+const CANCELLED: &str = "it was cancelled";
+const NOT_SEALED: &str = "both versions must have `--agree trace,namespaces`";
 
-/// How long the instance may take to reach the log's end. After that, the rest is left out.
-const LAG_MAX: Duration = Duration::from_secs(5);
+/// How often the state of the replica's own instance is read.
+const INSTANCE_PERIOD: Duration = Duration::from_millis(100);
 
 const ROOM_PERIOD: Duration = Duration::from_millis(100);
 
@@ -71,15 +71,18 @@ impl<D: Disk> Rehearser<D> {
         }
     }
 
-    /// Rehearses the switch to a stored version. With `is_copy`, that is the running program.
+    /// Rehearses the switch to a stored version, and looks for an `earlier` fault again. With
+    /// `is_copy`, the version is the running program.
     pub async fn deployment(
         &self,
         version: Digest,
         is_copy: bool,
         discarded: DiscardedRoutes,
+        earlier: Option<&Fault>,
     ) -> Verdict {
         self.deployment_waits.notify_waiters();
-        let change = Change { is_new_version: !is_copy, discarded, ..Change::default() };
+        let restart = checkpoint_change(CheckpointKind::Plain, discarded, earlier);
+        let change = Change { is_new_version: !is_copy, ..restart };
         self.run(Some(version), change).await
     }
 
@@ -121,7 +124,7 @@ impl<D: Disk> Rehearser<D> {
             _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
             verdict = self.run_in_turn(version, change) => return verdict,
         }
-        // Any verdict but a failure would cause a vote.
+        // A replica that stops has no doubt to report.
         std::future::pending().await
     }
 
@@ -139,7 +142,7 @@ impl<D: Disk> Rehearser<D> {
             drop(runtime);
             parts.remove_files();
             drop(turn);
-            let _ = sender.send(verdict.unwrap_or_else(Verdict::Untested));
+            let _ = sender.send(verdict);
         };
         // If no thread starts, the sender is dropped.
         let _ = thread::Builder::new().name("rehearsal".into()).spawn(work);
@@ -163,24 +166,47 @@ impl<D: Disk> RehearsalParts<D> {
         }
     }
 
-    /// Fails with the reason why nothing was tested.
     async fn run(
         &self,
         version: Option<Digest>,
         mut change: Change,
         cancelled: impl Future<Output = ()>,
-    ) -> Result<Verdict, String> {
-        if self.instance.is_broken() {
-            change.obstacle = Some("the replica's own instance does not serve".to_owned());
-        } else if self.instance.replay_time() > TIME_MAX {
-            change.obstacle = Some(TOO_LONG.to_owned());
+    ) -> Verdict {
+        let mut cancelled = pin!(cancelled);
+        let reached = tokio::select! {
+            reached = self.wait_for_instance() => reached,
+            () = &mut cancelled => return Verdict::Untested(CANCELLED.to_owned()),
+        };
+        let is_broken = reached.is_none();
+        change.obstacle = is_broken.then(|| BROKEN.to_owned());
+        let verdict = match reached.or_else(|| Some((self.last_start()?, self.history.end()))) {
+            Some(entries) => self.run_between(entries, version, change, cancelled).await,
+            None => Err(BROKEN.to_owned()),
+        };
+        match verdict.unwrap_or_else(Verdict::Untested) {
+            // A deployment may be the only way to repair the instance.
+            Verdict::Untested(reason) if is_broken && version.is_some() => Verdict::Exempt(reason),
+            verdict => verdict,
         }
-        let (last, end) = self.last_start(change.obstacle.is_none()).await?;
+    }
+
+    /// Fails with the reason why nothing was tested.
+    async fn run_between(
+        &self,
+        (last, end): (StartPoint, Index),
+        version: Option<Digest>,
+        mut change: Change,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Verdict, String> {
+        let end = end.max(last.next);
         let new = version.unwrap_or(last.version);
         let versions = ProgramVersions::beside(&self.plan.home);
-        let rules =
-            [last.version, new].map(|version| versions.rules_of(&version).unwrap_or_default());
-        if let Some(reason) = rules.iter().find_map(|rules| rules.why_not_sealed()) {
+        let rules_of = |version| versions.rules_of(&version).ok_or("a version is missing");
+        let rules = [rules_of(last.version)?, rules_of(new)?];
+        if !rules.iter().all(Preamble::can_be_sealed) {
+            return Ok(Verdict::Exempt(NOT_SEALED.to_owned()));
+        }
+        if let Some(reason) = rules.iter().find_map(Preamble::why_not_sealed) {
             return Err(reason);
         }
         change.has_new_variables = rules[0].env_file != rules[1].env_file;
@@ -188,11 +214,10 @@ impl<D: Disk> RehearsalParts<D> {
         let entries = first.max(self.history.reader.pruned_below())..end.0;
         let mut scratch = self.scratch(last, end, new, &change)?;
         let kills = count_kills_for_memory();
-        let rehearsal = rehearse(&mut scratch, (&self.history, entries), &change);
         let verdict = tokio::select! {
-            verdict = timeout(TIME_MAX, rehearsal) => verdict.map_err(|_elapsed| TOO_LONG),
+            verdict = rehearse(&mut scratch, (&self.history, entries), &change) => Ok(verdict),
             () = self.wait_for_lack_of_room() => Err(NO_ROOM),
-            () = cancelled => Err("it was cancelled"),
+            () = cancelled => Err(CANCELLED),
         };
         scratch.stop().await;
         match verdict? {
@@ -204,35 +229,44 @@ impl<D: Disk> RehearsalParts<D> {
         }
     }
 
-    /// Returns where the replica's instance has started, and up to which entry it has no switch.
-    async fn last_start(&self, is_replayed: bool) -> Result<(StartPoint, Index), String> {
+    /// Waits until the replica's instance has executed the calls that the log has now. Returns
+    /// where it has started, and up to which entry it has no switch; `None` if it is broken.
+    async fn wait_for_instance(&self) -> Option<(StartPoint, Index)> {
         let mut published = self.instance.first.state.subscribe();
-        let end = self.history.end();
-        if is_replayed {
-            let _ = timeout(LAG_MAX, published.wait_for(|(_start, reach)| *reach >= end.0)).await;
-        }
-        let (start, reach) = published.borrow().clone();
-        match start {
-            Some(start) if Some(start.point.version) == self.instance.version() => {
-                let end = if is_replayed { Index(reach).min(self.history.end()) } else { end };
-                Ok((start.point.clone(), end.max(start.point.next)))
+        let mut entries = self.history.reader.pruned_below()..self.history.end().0;
+        let last_call = entries.rfind(|entry| self.history.call(Index(*entry)).is_some());
+        while !self.instance.is_broken() {
+            let (start, reach) = published.borrow_and_update().clone();
+            if let Some(start) = start
+                && Some(start.point.version) == self.instance.version()
+                && Some(reach) > last_call
+            {
+                return Some((start.point.clone(), Index(reach).min(self.history.end())));
             }
-            _ => Err("this replica has not started the running version".to_owned()),
+            let _ = timeout(INSTANCE_PERIOD, published.changed()).await;
         }
+        None
     }
 
-    fn scratch(
-        &self,
+    /// Returns where the replica's instance has started, if that was with the running version.
+    fn last_start(&self) -> Option<StartPoint> {
+        let point = self.instance.first.state.borrow().0.as_ref()?.point.clone();
+        (Some(point.version) == self.instance.version()).then_some(point)
+    }
+
+    fn scratch<'a>(
+        &'a self,
         last: StartPoint,
         end: Index,
         new: Digest,
-        change: &Change,
-    ) -> Result<Scratch<'_, D>, String> {
+        change: &'a Change,
+    ) -> Result<Scratch<'a, D>, String> {
         let time = self.time_before(end).ok_or("the log cannot be read")?;
         Ok(Scratch {
             history: &self.history,
             rules: &self.rules,
             disk: &self.instance.disk,
+            discarded: &change.discarded,
             entries: last.next.0..end.0,
             time,
             old: last.version,

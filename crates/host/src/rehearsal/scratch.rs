@@ -3,6 +3,7 @@
 use super::{
     marks::is_write,
     probes::LoggedCalls,
+    routes::DiscardedRoutes,
     stage::{Origin, Replayed, Setback, Side, Stage},
 };
 use crate::{
@@ -22,7 +23,8 @@ use quorate_types::{Call, Digest, Exchange, Index, Request, Response, UnixMillis
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-pub(super) const NO_ROOM: &str = "the disk lacks room for a copy of the data";
+/// Why a rehearsal on a full disk tells nothing.
+pub const NO_ROOM: &str = "the disk lacks room for a copy of the data";
 
 /// How often a 503 is repeated.
 const RETRY_PERIOD: Duration = Duration::from_millis(250);
@@ -38,6 +40,7 @@ pub(super) struct Scratch<'a, D> {
     pub(super) history: &'a CallHistory<D>,
     pub(super) rules: &'a CallRules,
     pub(super) disk: &'a DiskMargin,
+    pub(super) discarded: &'a DiscardedRoutes,
     pub(super) files: ScratchFiles,
     /// The entries since the last state, and the time of the last one.
     pub(super) entries: Range<u64>,
@@ -174,12 +177,18 @@ impl<D: Disk> Stage for Scratch<'_, D> {
             let answer = client.call_scaled(&call, REPLAY_TIMEOUT_FACTOR).await;
             let answer = answer.map_err(|error| doubt(format!("at entry {entry}, {error}")))?;
             lessons.pacing.note_answer(&call, Instant::now());
-            if replayed == Replayed::All
-                && !lessons.matches(&self.history.rules, (entry, &logged), answer)
-            {
-                // The program may finish its writes after their responses.
-                lessons.pacing.note_difference(entry);
-                lessons.pause_limit = lessons.pause_limit.max(PAUSE_MAX / 10);
+            if replayed == Replayed::Reads || self.discarded.covers(&call.request.path) {
+                continue;
+            }
+            let Some(difference) =
+                lessons.difference(&self.history.rules, (entry, &logged), answer)
+            else {
+                continue;
+            };
+            // The program may finish its writes after their responses.
+            lessons.pacing.note_difference(entry);
+            lessons.pause_limit = lessons.pause_limit.max(PAUSE_MAX / 10);
+            if replayed == Replayed::Exactly || difference.loses_write {
                 return Err(doubt(format!("a replay answers entry {entry} differently")));
             }
         }

@@ -8,23 +8,18 @@
 //! | a stable answer has changed | lost if the last state gives it without the replay | lost if the new version gives it without data, and the old one needed data for its own |
 //!
 //! What the old version loses in a restart too is judged by the left column. Further instances
-//! start only to decide such a case. If one of them fails, its case counts as no loss.
+//! start only to decide such a case. If one of them fails, the switch is untested, unless the
+//! program itself fails without its data.
 
 use super::{
-    comparison::{Answer, Expectation, Expectations, Observation, has_shrunk},
-    marks::is_write,
+    comparison::{Expectation, Expectations, Observation, TOO_MANY_REQUESTS},
     observer::Observer,
-    probes::{Evidence, LoggedCalls, Probe, Sample},
+    probes::{Evidence, LoggedCalls, Sample},
     routes::DiscardedRoutes,
     stage::{Origin, Replayed, Setback, Side, Stage},
     verdict::{Fault, FaultKind, Pass, Verdict},
 };
 use std::ops::Range;
-
-/// How often the replay begins, if it differs or a probe disturbs the instance.
-const ATTEMPTS_MAX: usize = 3;
-
-const TOO_MANY_REQUESTS: u16 = 429;
 
 const UNWRITTEN: &str = "answers as if clients had not written to it";
 
@@ -53,16 +48,32 @@ pub(super) async fn rehearse(
         None => Sample::take(log, entries.clone(), &change.discarded, &change.earlier),
         Some(_) => Sample::default(),
     };
-    let observer = Observer::new(stage, (log, entries), sample.marks, &change.discarded);
-    let mut script = Script { observer, change, expected: Expectations::default() };
-    let prepared = match &change.obstacle {
-        None => script.expect(sample.probes).await,
+    let mut observer = Observer::new(stage, (log, entries), sample.marks, &change.discarded);
+    let expected = match &change.obstacle {
+        None => observer.expect(sample.probes).await,
         Some(obstacle) => Err(obstacle.clone()),
     };
-    match prepared {
-        Ok(()) => script.switch().await.map_or_else(|verdict| verdict, Verdict::Passed),
-        Err(reason) if change.is_new_version => script.check_start(reason).await,
+    match expected {
+        Ok(expected) => {
+            let mut script = Script { observer, change, expected };
+            script.switch().await.map_or_else(|verdict| verdict, Verdict::Passed)
+        }
+        Err(reason) if change.is_new_version => check_start(observer.stage, reason).await,
         Err(reason) => Verdict::Untested(reason),
+    }
+}
+
+/// Without a replay, the data cannot be checked. A new version must still start.
+async fn check_start(stage: &mut impl Stage, reason: String) -> Verdict {
+    // The new version may need what the old one creates at its start.
+    if stage.has_calls()
+        && (stage.start(Origin::LastState).await.is_err() || stage.save().await.is_err())
+    {
+        return Verdict::Untested(reason);
+    }
+    match stage.start(Origin::Saved(Side::New)).await {
+        Ok(()) => Verdict::Untested(format!("the new version starts, but {reason}")),
+        Err(setback) => verdict_of(setback, FaultKind::NotStarting),
     }
 }
 
@@ -80,94 +91,20 @@ struct Script<'a, S, L> {
 }
 
 impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
-    /// Brings an instance to the log's end, and finds out what the probes show there.
-    async fn expect(&mut self, mut probes: Vec<Probe>) -> Result<(), String> {
-        let mut reason = String::new();
-        for _attempt in 0..ATTEMPTS_MAX {
-            self.observer.stage.start(Origin::LastState).await.map_err(Setback::into_reason)?;
-            if let Err(setback) = self.observer.stage.replay(Replayed::All).await {
-                reason = setback.into_reason();
-                continue;
-            }
-            reason = match self.find_steady_passes(&probes).await {
-                Ok(Some(expectations)) => {
-                    self.expected = Expectations::new(expectations);
-                    return Ok(());
-                }
-                Ok(None) => {
-                    let reason = "the probes themselves delete data".to_owned();
-                    if !probes.iter().any(|probe| is_write(&probe.request)) {
-                        return Err(reason);
-                    }
-                    probes.retain(|probe| !is_write(&probe.request));
-                    reason
-                }
-                Err((position, setback)) => {
-                    probes.remove(position);
-                    setback.into_reason()
-                }
-            };
-        }
-        Err(reason)
-    }
-
-    /// Returns `None` if marks keep vanishing. A message that is shown once costs only a pass.
-    async fn find_steady_passes(
-        &mut self,
-        probes: &[Probe],
-    ) -> Result<Option<Vec<Expectation>>, (usize, Setback)> {
-        let mut first = self.pass(probes).await?;
-        for _further in 0..2 {
-            let second = self.pass(probes).await?;
-            if !has_shrunk(&first, &second) {
-                let passes = probes.iter().zip(first.iter().zip(&second));
-                let expected = passes.filter_map(|(probe, (a, b))| Expectation::of(probe, a, b));
-                return Ok(Some(expected.collect()));
-            }
-            first = second;
-        }
-        Ok(None)
-    }
-
-    /// Fails with the position of a probe that got no answer.
-    async fn pass(&mut self, probes: &[Probe]) -> Result<Vec<Answer>, (usize, Setback)> {
-        let mut answers = Vec::new();
-        for (position, probe) in probes.iter().enumerate() {
-            let answer = self.observer.ask(&probe.request).await;
-            answers.push(answer.map_err(|setback| (position, setback))?);
-        }
-        Ok(answers)
-    }
-
-    /// Without a replay, the data cannot be checked. A new version must still start.
-    async fn check_start(&mut self, reason: String) -> Verdict {
-        let stage = &mut *self.observer.stage;
-        // The new version may need what the old one creates at its start.
-        if stage.has_calls()
-            && (stage.start(Origin::LastState).await.is_err() || stage.save().await.is_err())
-        {
-            return Verdict::Untested(reason);
-        }
-        match stage.start(Origin::Saved(Side::New)).await {
-            Ok(()) => Verdict::Untested(format!("the new version starts, but {reason}")),
-            Err(setback) => verdict_of(setback, FaultKind::NotStarting),
-        }
-    }
-
     async fn switch(&mut self) -> Result<Pass, Verdict> {
         let saved = self.observer.stage.save().await;
         saved.map_err(|setback| verdict_of(setback, FaultKind::NotSaved))?;
         let after = self.observer.observe(Origin::Saved(Side::New), &self.expected).await;
         let after = after.map_err(|setback| verdict_of(setback, FaultKind::NotStarting))?;
         if let Some(position) = after.unavailable {
-            return Err(self.judge_unavailable(position).await);
+            return Err(self.judge_unavailable(position).await?.into());
         }
         self.check_access(&after).await?;
         let mut notes = Vec::new();
         if self.change.is_new_version {
-            notes.extend(self.check_new_version(&after).await.map_err(Verdict::Failed)?);
+            notes.extend(self.check_new_version(&after).await?);
         } else {
-            self.check_same_version(&after).await.map_err(Verdict::Failed)?;
+            self.check_same_version(&after).await?;
         }
         let is_unchecked = |position: &&usize| {
             let before = &self.expected.all[**position].answer;
@@ -178,6 +115,11 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
                 .push(format!("untested, for lack of a login or a quota: {count} of the requests"));
         }
         let requests = self.expected.showing(&after.marks).len();
+        if let (0, Some(probe)) = (requests, &self.expected.unanswered) {
+            let name = probe.name();
+            let reason = format!("{name} gives no data, and no other request shows any");
+            return Err(Verdict::Untested(reason));
+        }
         Ok(Pass { requests, notes, covers_evidence: self.covers(&self.change.earlier) })
     }
 
@@ -191,20 +133,25 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
             || self.expected.counted().any(|(_position, expected)| is_earlier(expected))
     }
 
-    async fn observe(&mut self, origin: Origin) -> Option<Observation> {
-        self.observer.observe(origin, &self.expected).await.ok()
+    /// Returns `None` if the program fails there, which says nothing about its data.
+    async fn observe(&mut self, origin: Origin) -> Result<Option<Observation>, Verdict> {
+        match self.observer.observe(origin, &self.expected).await {
+            Ok(seen) => Ok(Some(seen)),
+            Err(Setback::Failure(_)) if origin != Origin::LastState => Ok(None),
+            Err(setback) => Err(setback.into()),
+        }
     }
 
-    async fn judge_unavailable(&mut self, position: usize) -> Verdict {
+    async fn judge_unavailable(&mut self, position: usize) -> Result<Fault, Verdict> {
         let mut kind = FaultKind::Unavailable;
         if self.change.is_new_version
-            && let Some(restarted) = self.observe(Origin::Saved(Side::Old)).await
+            && let Some(restarted) = self.observe(Origin::Saved(Side::Old)).await?
             && restarted.unavailable.is_none()
         {
             kind = FaultKind::NotStarting;
         }
         let fault = Fault::of_probes(&self.expected, &[position], "keeps answering 503");
-        Verdict::Failed(Fault::of_program(kind, fault.text))
+        Ok(Fault::of_program(kind, fault.text))
     }
 
     /// Fails if users are locked out. Drops the probes that lack access for another reason.
@@ -216,18 +163,21 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
             locked_out.extend(&after.without_login);
         }
         let is_limited = |position: &usize| after.answers[*position].status == TOO_MANY_REQUESTS;
-        self.expected.dropped.extend((0..after.answers.len()).filter(is_limited));
-        locked_out.extend(self.check_logins(after).await);
+        for position in (0..after.answers.len()).filter(is_limited) {
+            self.expected.dropped.insert(position);
+            self.expected.unanswered = Some(self.expected.all[position].probe.clone());
+        }
+        locked_out.extend(self.check_logins(after).await?);
         if locked_out.is_empty() {
             return Ok(());
         }
         let what = "refuses a user who had access, and who cannot log in again";
-        Err(Verdict::Failed(Fault::of_probes(&self.expected, &locked_out, what)))
+        Err(Fault::of_probes(&self.expected, &locked_out, what).into())
     }
 
     /// A challenge, a registration or a one-time code cannot be repeated even without a switch.
     /// Drops the probes that need such a login. Returns those that only the switch has denied.
-    async fn check_logins(&mut self, after: &Observation) -> Vec<usize> {
+    async fn check_logins(&mut self, after: &Observation) -> Result<Vec<usize>, Setback> {
         let matters = |position: &usize| {
             let before = &self.expected.all[*position].answer;
             let answer = &after.answers[*position];
@@ -237,16 +187,12 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         };
         let failed = after.failed_logins.iter().filter(|positions| positions.iter().any(matters));
         let failed = Vec::from_iter(failed);
-        let has_control = !failed.is_empty()
-            && self.observer.stage.start(Origin::LastState).await.is_ok()
-            && self.observer.stage.replay(Replayed::All).await.is_ok();
+        if !failed.is_empty() {
+            self.observer.start_control().await?;
+        }
         let mut locked_out = Vec::new();
         for positions in failed {
-            let mut reachable = Vec::new();
-            if has_control {
-                let found = self.observer.find_reachable(&self.expected, positions).await;
-                reachable = found.unwrap_or_default();
-            }
+            let reachable = self.observer.find_reachable(&self.expected, positions).await?;
             for position in positions {
                 if !reachable.contains(position) {
                     self.expected.dropped.insert(*position);
@@ -255,20 +201,20 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
                 }
             }
         }
-        locked_out
+        Ok(locked_out)
     }
 
-    async fn check_same_version(&mut self, after: &Observation) -> Result<(), Fault> {
+    async fn check_same_version(&mut self, after: &Observation) -> Result<(), Verdict> {
         let missing = self.expected.missing(after);
         if !missing.is_empty() {
-            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &missing));
+            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &missing).into());
         }
-        let reverted = self.find_reverted(after).await;
+        let reverted = self.find_reverted(after).await?;
         self.check_none(&reverted)
     }
 
     /// Returns a note if a few marks are missing.
-    async fn check_new_version(&mut self, after: &Observation) -> Result<Option<String>, Fault> {
+    async fn check_new_version(&mut self, after: &Observation) -> Result<Option<String>, Verdict> {
         let missing = self.expected.missing(after);
         let mut lost = self.expected.of_lost_fields(&self.observer.marks, &missing);
         let mut changed = self.expected.changed(after);
@@ -280,18 +226,18 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         if lost.is_empty()
             && !(missing.is_empty() && changed.is_empty() && without_access.is_empty())
         {
-            restarted = self.observe(Origin::Saved(Side::Old)).await;
+            restarted = self.observe(Origin::Saved(Side::Old)).await?;
             restarted.take_if(|restarted| restarted.unavailable.is_some());
         }
         if let Some(restarted) = &restarted {
             lost = &missing - &restarted.marks;
         }
         if !lost.is_empty() {
-            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &lost));
+            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &lost).into());
         }
         let mut reverted = Vec::new();
         if let Some(restarted) = &restarted {
-            reverted = self.find_reverted(restarted).await;
+            reverted = self.find_reverted(restarted).await?;
             let mut by_both = reverted.clone();
             by_both.retain(|position| after.answers[*position] == restarted.answers[*position]);
             self.check_none(&by_both)?;
@@ -300,9 +246,9 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
                 .retain(|position| after.answers[*position] != restarted.answers[*position]);
             changed.extend(without_access);
         }
-        self.keep_given_by(Origin::Empty(Side::New), after, &mut changed).await;
+        self.keep_given_by(Origin::Empty(Side::New), after, &mut changed).await?;
         if !changed.is_empty()
-            && let Some(empty) = self.observe(Origin::Empty(Side::Old)).await
+            && let Some(empty) = self.observe(Origin::Empty(Side::Old)).await?
         {
             // Only these two starts have the same time and seed.
             let needs_data = |position: &usize| match &restarted {
@@ -315,7 +261,7 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
             let may_need_session = |position: &usize| !reverted.contains(position);
             let (mut doubtful, mut changed): (Vec<usize>, Vec<usize>) =
                 changed.into_iter().partition(may_need_session);
-            self.drop_given_after_login(Origin::Saved(Side::Old), &empty, &mut doubtful).await;
+            self.drop_given_after_login(Origin::Saved(Side::Old), &empty, &mut doubtful).await?;
             changed.extend(doubtful);
             self.check_none(&changed)?;
         }
@@ -324,24 +270,21 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
     }
 
     /// Returns the probes that the same version answers as its last state does.
-    async fn find_reverted(&mut self, restarted: &Observation) -> Vec<usize> {
+    async fn find_reverted(&mut self, restarted: &Observation) -> Result<Vec<usize>, Verdict> {
         let mut changed = self.expected.changed(restarted);
-        self.keep_given_by(Origin::LastState, restarted, &mut changed).await;
+        self.keep_given_by(Origin::LastState, restarted, &mut changed).await?;
         if changed.is_empty() {
-            return changed;
+            return Ok(changed);
         }
         // An answer that reads alone bring about comes from a cache, and holds no client's data.
-        let after_reads = async {
-            self.observer.stage.start(Origin::LastState).await?;
-            self.observer.stage.replay(Replayed::Reads).await?;
-            self.observer.observe_running(&self.expected).await
-        };
-        let Ok(after_reads) = after_reads.await else { return Vec::new() };
+        self.observer.stage.start(Origin::LastState).await?;
+        self.observer.stage.replay(Replayed::Reads).await?;
+        let after_reads = self.observer.observe_running(&self.expected).await?;
         changed.retain(|position| {
             after_reads.answers[*position] != self.expected.all[*position].answer
         });
-        self.drop_given_after_login(Origin::LastState, restarted, &mut changed).await;
-        changed
+        self.drop_given_after_login(Origin::LastState, restarted, &mut changed).await?;
+        Ok(changed)
     }
 
     /// An answer in a new session may differ only by that session's token. Drops the positions at
@@ -351,44 +294,45 @@ impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
         origin: Origin,
         seen: &Observation,
         kept: &mut Vec<usize>,
-    ) {
+    ) -> Result<(), Setback> {
         let mut renewed = kept.clone();
         renewed.retain(|position| seen.renewed.contains(position));
         if renewed.is_empty() {
-            return;
+            return Ok(());
         }
-        let with_data = async {
-            self.observer.stage.start(origin).await?;
-            if origin == Origin::LastState {
-                self.observer.stage.replay(Replayed::All).await?;
-            }
-            self.observer.ask_in_new_sessions(&self.expected, &renewed).await
+        let started = match origin {
+            Origin::LastState => self.observer.start_control().await,
+            _ => self.observer.stage.start(origin).await,
         };
-        match with_data.await {
-            Ok(answers) => {
-                kept.retain(|position| answers.get(position) != Some(&seen.answers[*position]));
-            }
-            Err(_setback) => kept.retain(|position| !renewed.contains(position)),
+        if matches!(started, Err(Setback::Failure(_))) && origin != Origin::LastState {
+            kept.retain(|position| !renewed.contains(position));
+            return Ok(());
         }
+        started?;
+        let answers = self.observer.ask_in_new_sessions(&self.expected, &renewed).await?;
+        kept.retain(|position| answers.get(position) != Some(&seen.answers[*position]));
+        Ok(())
     }
 
     /// Keeps the positions at which an instance from this origin answers as `seen` did.
-    async fn keep_given_by(&mut self, origin: Origin, seen: &Observation, kept: &mut Vec<usize>) {
-        if kept.is_empty() {
-            return;
+    async fn keep_given_by(
+        &mut self,
+        origin: Origin,
+        seen: &Observation,
+        kept: &mut Vec<usize>,
+    ) -> Result<(), Verdict> {
+        if !kept.is_empty() {
+            let other = self.observe(origin).await?;
+            let is_given = |at: usize, other: &Observation| other.answers[at] == seen.answers[at];
+            kept.retain(|at| other.as_ref().is_some_and(|other| is_given(*at, other)));
         }
-        match self.observe(origin).await {
-            Some(other) => {
-                kept.retain(|position| other.answers[*position] == seen.answers[*position])
-            }
-            None => kept.clear(),
-        }
+        Ok(())
     }
 
-    fn check_none(&self, unwritten: &[usize]) -> Result<(), Fault> {
+    fn check_none(&self, unwritten: &[usize]) -> Result<(), Verdict> {
         if unwritten.is_empty() {
             return Ok(());
         }
-        Err(Fault::of_probes(&self.expected, unwritten, UNWRITTEN))
+        Err(Fault::of_probes(&self.expected, unwritten, UNWRITTEN).into())
     }
 }

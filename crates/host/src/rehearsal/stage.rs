@@ -1,5 +1,6 @@
 //! What a rehearsal needs of a program. Tests supply one without processes.
 
+use super::verdict::Verdict;
 use quorate_types::{Index, Request, Response};
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ pub(super) enum Origin {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Replayed {
     /// All, and each must get its logged response.
+    Exactly,
+    /// All. Only a write that has succeeded must succeed again.
     All,
     /// Only those that write nothing, with whatever response.
     Reads,
@@ -43,6 +46,13 @@ impl Setback {
     pub(super) fn into_reason(self) -> String {
         let (Self::Doubt(reason) | Self::Failure(reason)) = self;
         reason
+    }
+}
+
+/// Without an instance that would have decided a case, the rehearsal can tell nothing.
+impl From<Setback> for Verdict {
+    fn from(setback: Setback) -> Self {
+        Self::Untested(setback.into_reason())
     }
 }
 

@@ -14,15 +14,23 @@ use std::collections::BTreeSet;
 const MARKS_MAX: usize = 64;
 const PROBES_MAX: usize = 16;
 
-/// The result of a rehearsal. Only a failure withholds a vote.
+/// The result of a rehearsal. Only a pass or an exemption earns a vote.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Verdict {
     /// The program has saved and started, and no probe shows a loss.
     Passed(Pass),
+    /// Such a switch is never rehearsed, for this reason.
+    Exempt(String),
     /// The rehearsal can tell nothing, for this reason.
     Untested(String),
     /// It has evidence against the switch.
     Failed(Fault),
+}
+
+impl From<Fault> for Verdict {
+    fn from(fault: Fault) -> Self {
+        Self::Failed(fault)
+    }
 }
 
 /// What a switch has kept.
@@ -74,9 +82,7 @@ impl Fault {
     pub(super) fn of_probes(expected: &Expectations, positions: &[usize], what: &str) -> Self {
         let probes =
             Vec::from_iter(positions.iter().map(|position| &expected.all[*position].probe));
-        let named = probes
-            .first()
-            .map(|probe| format!("{} {}", probe.request.method, probe.request.path.escape_debug()));
+        let named = probes.first().map(|probe| probe.name());
         let sources = probes.iter().take(PROBES_MAX).map(|probe| probe.source).collect();
         Self {
             kind: FaultKind::LostData,

@@ -55,16 +55,18 @@ impl ReplayLessons {
         self.pacing.pause_before(call, self.pause_limit, Instant::now())
     }
 
-    /// Whether an answer of a replay is the logged one, or differs only as operators have accepted.
-    pub(crate) fn matches(
+    /// Returns how an answer of a replay differs from the logged one, unless operators have
+    /// accepted that.
+    pub(crate) fn difference(
         &self,
         rules: &ExecutionRules,
         (entry, logged): (Index, &Exchange),
         answer: Response,
-    ) -> bool {
-        let Some(answer) = differing_answer(rules, answer, logged) else { return true };
-        let parts = Difference::between(entry, logged, &answer).parts;
-        self.accepted.get(&entry).is_some_and(|accepted| accepted.contains(parts))
+    ) -> Option<Difference> {
+        let answer = differing_answer(rules, answer, logged)?;
+        let difference = Difference::between(entry, logged, &answer);
+        let is_accepted = |accepted: &Parts| accepted.contains(difference.parts);
+        (!self.accepted.get(&entry).is_some_and(is_accepted)).then_some(difference)
     }
 
     /// Each attempt of the read instance finds only one difference, so it soon paces all writes.

@@ -168,11 +168,6 @@ impl InstanceMetrics {
         self.first.state.borrow().0.as_ref().map(|start| (start.point.next, start.point.version))
     }
 
-    /// Returns how long a replay from the last start would take.
-    pub(crate) fn replay_time(&self) -> Duration {
-        locked(&self.published).replay_time
-    }
-
     /// Returns whether the program has got a call since it started.
     pub fn was_called(&self) -> bool {
         locked(&self.published).was_called

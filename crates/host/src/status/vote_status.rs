@@ -1,7 +1,7 @@
 //! Says why a checkpoint that should come does not.
 
 use crate::DiskMargin;
-use quorate_gateway::{Audience, ProgramWarning};
+use quorate_gateway::{Audience, Problem, ProgramWarning};
 use quorate_system::{locked, metrics::Exposition};
 use std::sync::Mutex;
 use tracing::{info, warn};
@@ -13,7 +13,7 @@ pub const CHECKPOINT_HELD: &str = "checkpoint-held";
 pub const ERASURE_NEEDS_CHECKPOINT: &str = "erase-needs-checkpoint";
 
 /// Paths and the program's output are not public.
-const HELD_IN_PUBLIC: &str = "a rehearsal of the next checkpoint has failed, as the log explains";
+const HELD_IN_PUBLIC: &str = "no rehearsal of the next checkpoint has passed, as the log explains";
 
 /// What the task that votes for checkpoints publishes.
 #[derive(Debug, Default)]
@@ -43,6 +43,15 @@ impl VoteStatus {
         publish(&self.erasure, ERASURE_NEEDS_CHECKPOINT, reason);
     }
 
+    /// Returns the problem of a replica that withholds its vote. The warning has the way out.
+    pub fn problem(&self, audience: Audience) -> Option<Problem> {
+        let hold = locked(&self.hold);
+        let finding = hold.as_ref()?.lines().next()?.split(". ").next()?;
+        let finding = if audience == Audience::Operators { finding } else { HELD_IN_PUBLIC };
+        let reason = format!("a checkpoint is held back: {finding}");
+        Some(Problem { code: CHECKPOINT_HELD.to_owned(), reason, fails_check: false })
+    }
+
     /// Returns the warnings that an audience gets.
     pub fn warnings(&self, audience: Audience, disk: &DiskMargin) -> Vec<ProgramWarning> {
         let hold = locked(&self.hold).clone().map(|reason| {
@@ -61,7 +70,7 @@ impl VoteStatus {
     }
 
     pub(crate) fn write_metrics(&self, metrics: &mut Exposition) {
-        let help = "1 if a failed rehearsal keeps this replica from voting for a checkpoint";
+        let help = "1 if a fault or a doubt keeps this replica from voting for a checkpoint";
         metrics.gauge("checkpoint_held", help, u8::from(locked(&self.hold).is_some()));
         let help = "1 if the deadline of an erasure nears, and the program has no later checkpoint";
         metrics.gauge("erase_needs_checkpoint", help, u8::from(locked(&self.erasure).is_some()));
@@ -82,6 +91,8 @@ mod tests {
             };
             assert_eq!(warning.code, CHECKPOINT_HELD);
             assert_eq!(warning.reason.contains("/patients"), is_told);
+            let problem = status.problem(audience).unwrap();
+            assert!(problem.reason.contains("/patients") == is_told && !problem.fails_check);
         }
     }
 }

@@ -369,7 +369,7 @@ impl Node {
             divergent,
             acknowledged,
             agreed_time_ahead_ms: ahead_ms(&latest),
-            problems: self.problems(instance.as_ref()),
+            problems: self.problems(instance.as_ref(), audience),
             instance,
             deployment: deploy::status(&self.deployments(), config.committee()),
             answers: self.answers(),

@@ -1,8 +1,9 @@
 //! Rehearses the program's checkpoints, and votes for them ([`CheckpointVote`]).
 //!
 //! A replica rehearses when the log has passed the interval, when an erasure needs a checkpoint, or
-//! when f + 1 members have voted. It votes unless it has a [`Hold`]. A replica whose instance is
-//! broken cannot rehearse, and follows f + 1 others, because a checkpoint is what repairs it.
+//! when f + 1 members have voted. It votes unless it has a [`Hold`] or a doubt. In doubt it
+//! follows f + 1 others, of which one is correct and has evidence. So does a replica whose instance
+//! is broken, because a checkpoint is what repairs it.
 //!
 //! A dump has its own interval and its own hold, and is always rehearsed. It counts only once a
 //! call follows it, so a quiet replica orders one.
@@ -95,6 +96,7 @@ impl Voter<'_> {
                 if let Some(previous) = &previous {
                     round.follow(previous);
                 }
+                self.instance.votes.publish_hold(round.hold_reason());
                 round
             }
         };
@@ -109,9 +111,10 @@ impl Voter<'_> {
                 may_retry_dump: self.dump_budget.may_retry(Instant::now()),
                 now: Instant::now(),
             };
-            if is_broken {
-                self.follow_others(&mut round).await;
-            } else if matches!(self.instance.state(), InstanceState::InStep { .. }) {
+            if let Some(vote) = round.vote_to_follow(situation, is_broken) {
+                info!(kind = ?vote.kind, "following the votes of other members for a checkpoint");
+                self.vote(vote.since, vote.kind).await;
+            } else if !is_broken && matches!(self.instance.state(), InstanceState::InStep { .. }) {
                 self.call_after_dump(&mut round).await;
                 if let Some(kind) = round.next_vote(situation) {
                     self.rehearse_and_vote(&mut round, kind).await;
@@ -152,7 +155,6 @@ impl Voter<'_> {
             split_time: round::SPLIT_TIME,
             probe_at,
         };
-        self.instance.votes.publish_hold(round.hold_reason());
         self.instance.votes.publish_erasure(None);
         round
     }
@@ -161,7 +163,7 @@ impl Voter<'_> {
         let mut hold = Hold::read(&self.node.config.data(), kind, since);
         hold.take_if(|hold| hold.is_discarded(&self.discarded));
         self.store(hold.clone(), kind).await;
-        Track { since, interval, hold, is_cleared: false }
+        Track { since, interval, hold, doubt: None, is_cleared: false }
     }
 
     /// Returns the time of a client's first request in these entries. No plain checkpoint after a
@@ -244,41 +246,44 @@ impl Voter<'_> {
     }
 
     async fn rehearse_and_vote(&mut self, round: &mut Round, kind: CheckpointKind) {
-        let began = Instant::now();
-        let is_spent = kind == CheckpointKind::Plain && self.plain_budget.is_spent(began);
-        let is_exempt = self.discarded.covers_all() || is_spent;
-        let had_hold = round.track(kind).hold.is_some();
-        if had_hold && !self.budget(kind).may_retry(began) {
-            return;
-        }
-        if had_hold || !(round.track(kind).is_cleared || is_exempt) {
-            info!(?kind, "a rehearsal begins");
-            let verdict = self.rehearse(round, kind).await;
-            let took = began.elapsed();
-            let Some(verdict) = verdict else {
-                info!(ms = took.as_millis(), "a switch or a deployment has overtaken a rehearsal");
-                return self.budget(kind).charge_unfinished(took, Instant::now());
-            };
-            log_verdict(&verdict, kind, took);
-            let Track { hold, since, .. } = round.track(kind);
-            *hold = Hold::after(hold.take(), verdict, *since);
-            let is_held = hold.as_ref().is_some_and(|hold| !hold.is_ending());
-            self.budget(kind).charge(took, is_held, Instant::now());
-            if had_hold || hold.is_some() {
-                self.store(hold.clone(), kind).await;
-                self.instance.votes.publish_hold(round.hold_reason());
-            }
-        }
         let track = round.track(kind);
-        if track.hold.is_none() {
-            if is_exempt && !track.is_cleared {
-                info!(
-                    "voting for a checkpoint without a rehearsal, as `discard` or their time asks"
-                );
+        if track.is_held() {
+            if self.budget(kind).may_retry(Instant::now()) {
+                self.rehearse_and_judge(round, kind).await;
             }
-            track.is_cleared = true;
+        } else if !track.is_cleared {
+            if self.discarded.covers_all() {
+                info!("voting for a checkpoint without a rehearsal, as `discard` asks");
+                track.is_cleared = true;
+            } else {
+                self.rehearse_and_judge(round, kind).await;
+            }
+        }
+        if round.track(kind).is_cleared {
             self.vote(round.tail.since, kind).await;
         }
+    }
+
+    /// Rehearses, and notes in the track whether the replica may vote.
+    async fn rehearse_and_judge(&mut self, round: &mut Round, kind: CheckpointKind) {
+        info!(?kind, "a rehearsal begins");
+        let began = Instant::now();
+        let verdict = self.rehearse(round, kind).await;
+        let took = began.elapsed();
+        let Some(verdict) = verdict else {
+            info!(ms = took.as_millis(), "a switch or a deployment has overtaken a rehearsal");
+            return self.budget(kind).charge_unfinished(took, Instant::now());
+        };
+        log_verdict(&verdict, kind, took);
+        let track = round.track(kind);
+        let had_hold = track.hold.is_some();
+        track.judge(verdict);
+        let is_ending = track.hold.as_ref().is_some_and(Hold::is_ending);
+        self.budget(kind).charge(took, track.is_held() && !is_ending, Instant::now());
+        if had_hold || track.hold.is_some() {
+            self.store(track.hold.clone(), kind).await;
+        }
+        self.instance.votes.publish_hold(round.hold_reason());
     }
 
     /// Returns `None` if a switch or a deployment's rehearsal has made the verdict useless.
@@ -298,23 +303,6 @@ impl Voter<'_> {
             () = decided => None,
         };
         if self.instance.last_start() == round.start { verdict } else { None }
-    }
-
-    async fn follow_others(&self, round: &mut Round) {
-        let committee = self.node.config.committee();
-        let Some(since) = round.tail.wanted_by_others(committee) else { return };
-        let holds_dump = round.dump.as_ref().is_some_and(|dump| dump.hold.is_some());
-        let voters = round.tail.voters(since, committee);
-        let is_dump = !holds_dump && voters.for_dump.has_one_correct();
-        if !is_dump && !voters.for_plain.has_one_correct() {
-            return;
-        }
-        let kind = if is_dump { CheckpointKind::Dump } else { CheckpointKind::Plain };
-        let is_held = round.plain.hold.as_ref().is_some_and(|hold| hold.applies_after(since));
-        let vote = CheckpointVote { replica: self.node.config.me(), since, kind };
-        if !is_held && !round.tail.has_cast(vote) {
-            self.vote(since, kind).await;
-        }
     }
 
     async fn vote(&self, since: Index, kind: CheckpointKind) {
@@ -340,6 +328,7 @@ fn log_verdict(verdict: &Verdict, kind: CheckpointKind, took: Duration) {
     let name = if kind == CheckpointKind::Dump { "a dump" } else { "a checkpoint" };
     match verdict {
         Verdict::Passed(pass) => info!(ms, requests = pass.requests, "{name} was rehearsed"),
+        Verdict::Exempt(reason) => info!(reason, "{name} is not rehearsed"),
         Verdict::Untested(reason) => info!(ms, reason, "{name} is untested"),
         Verdict::Failed(_) => info!(ms, "the rehearsal of {name} has failed"),
     }

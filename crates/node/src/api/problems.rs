@@ -10,10 +10,16 @@ use tracing::{info, warn};
 const LOG_PERIOD: Duration = Duration::from_secs(1);
 
 impl Node {
-    pub(super) fn problems(&self, instance: Option<&InstanceStatus>) -> Vec<Problem> {
+    pub(super) fn problems(
+        &self,
+        instance: Option<&InstanceStatus>,
+        audience: Audience,
+    ) -> Vec<Problem> {
         let instance = instance.and_then(Problem::of_instance);
         let certificate = self.tls.as_ref().and_then(Tls::problem);
-        instance.into_iter().chain(self.problems_of_machine()).chain(certificate).collect()
+        let hold = self.status.instance().and_then(|instance| instance.votes.problem(audience));
+        let problems = instance.into_iter().chain(self.problems_of_machine());
+        problems.chain(certificate).chain(hold).collect()
     }
 
     fn problems_of_machine(&self) -> impl Iterator<Item = Problem> {
@@ -49,7 +55,8 @@ impl Node {
     }
 
     pub(super) fn write_problem_metrics(&self, metrics: &mut Exposition) {
-        let problems = self.problems(self.instance(Audience::Operators).as_ref());
+        let audience = Audience::Operators;
+        let problems = self.problems(self.instance(audience).as_ref(), audience);
         let samples = problems.iter().map(|problem| (problem.code.as_str(), 1));
         metrics.gauges("problem", "1 for each problem in the status, by `code`", "code", samples);
         let error_s = self.status.clock_error_ms().unwrap_or(0) as f64 / 1e3;

@@ -25,7 +25,7 @@ pub(super) async fn explain_wait<T>(
     if let Ok(answer) = timeout(SILENCE_MAX, &mut vote).await {
         return answer;
     }
-    console.note("the replica tries this on a copy of the data first, for up to ten minutes");
+    console.note("the replica tries this on a copy of the data first, which replays its log");
     vote.await
 }
 

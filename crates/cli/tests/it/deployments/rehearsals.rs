@@ -155,8 +155,8 @@ fn a_rehearsal_reaches_no_other_process_and_leaves_nothing_after_a_kill() {
 
     let line = format!("{reach}; {}", fixture.line);
     assert!(fixture.propose(&line).exits(0).stdout.contains("rehearsed 1 sampled"));
-    let failed = fixture.propose(&format!("{reach}; exit 3")).exits(0);
-    assert!(failed.stdout.contains("untested  the program may need a server"), "{failed:?}");
+    let failed = fixture.propose(&format!("{reach}; exit 3")).fails(1, "deploy-untested");
+    assert!(failed.stderr.contains("the program may need a server"), "{failed:?}");
     assert_eq!(reached(), [false; 4]);
 
     thread::scope(|scope| {

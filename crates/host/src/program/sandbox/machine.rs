@@ -49,11 +49,13 @@ impl Mechanism {
 }
 
 impl Preamble {
-    /// Returns why a program with these rules cannot be rehearsed on this machine, if it cannot.
+    /// Whether a program with these rules has the mechanisms that a rehearsal needs.
+    pub(crate) fn can_be_sealed(&self) -> bool {
+        self.has(Mechanism::Trace) && self.has(Mechanism::Namespaces)
+    }
+
+    /// Returns why this machine cannot rehearse such a program, if it cannot.
     pub(crate) fn why_not_sealed(&self) -> Option<String> {
-        if !self.has(Mechanism::Trace) || !self.has(Mechanism::Namespaces) {
-            return Some("both versions must have `--agree trace,namespaces`".to_owned());
-        }
         let outcome = Probe::Seal { maps_user: self.edition >= 2 }.run_in_child();
         let refusal = outcome.unwrap_or_else(|error| Err(error.to_string())).err()?;
         Some(format!(

@@ -20,6 +20,8 @@ pub(super) struct Member {
     pub(super) holds_data: bool,
     /// Whether it is the first process, holds data, or has had a descendant that does.
     pub(super) is_keeper: bool,
+    /// Whether it has ended while a child that is a keeper still ran.
+    pub(super) leaves_keeper: bool,
     /// Whether it has made a socket listen.
     pub(super) is_server: bool,
     /// Whether it has accepted a connection.
@@ -97,9 +99,10 @@ impl Family {
     pub(super) fn remove(&mut self, thread: Thread) -> Option<Member> {
         self.threads.remove(&thread);
         let id = thread.0.as_raw();
-        let member = self.members.remove(&id)?;
+        let mut member = self.members.remove(&id)?;
         for child in self.members.values_mut().filter(|other| other.parent == Some(id)) {
             child.parent = None;
+            member.leaves_keeper |= child.is_keeper;
         }
         Some(member)
     }

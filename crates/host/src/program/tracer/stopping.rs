@@ -3,6 +3,9 @@
 //! A stop fails if a keeper ends uncleanly, unless the parent that forked it still runs and reaps
 //! it: the workers of healthy servers often exit with errors. That excuses no server that dies by
 //! `SIGKILL` or a fault, because supervisors exit with 0 afterwards.
+//!
+//! A wrapper that holds no data, and exits before a child that may, cannot know whether that saves.
+//! Yarn exits with 1 then. So only the child is judged.
 
 use super::{
     SystemCall, Thread,
@@ -23,11 +26,12 @@ use std::{collections::BTreeSet, os::unix::process::ExitStatusExt as _, process:
 /// The signals with which one process tells another to stop, besides an image's own.
 pub(super) const STOP_SIGNALS: [i32; 3] = [SIGINT, SIGQUIT, SIGTERM];
 
-/// A keeper that has failed, and that its parent may still reap.
-struct Failure {
+/// A keeper that has ended, and that its parent may still reap.
+struct Zombie {
     process: i32,
     parent: i32,
-    /// What to print if it counts.
+    has_failed: bool,
+    /// What to print if its failure counts.
     line: Option<String>,
 }
 
@@ -38,7 +42,9 @@ pub(super) struct Stopping {
     pub(super) signalled: BTreeSet<i32>,
     /// The processes whose descriptors were searched.
     pub(super) searched: BTreeSet<i32>,
-    unreaped: Vec<Failure>,
+    unreaped: Vec<Zombie>,
+    /// The processes that have reaped a keeper's failure, which their own exit code may pass on.
+    informed: BTreeSet<i32>,
     pub(super) has_failed: bool,
     /// Whether this verdict counts. Otherwise init gives one, and names the process.
     is_judge: bool,
@@ -71,22 +77,32 @@ impl Stopping {
     /// Excuses the children that a process has reaped. One of its threads is about to end, but its
     /// zombies have no other parent yet.
     pub(super) fn before_exit(&mut self, parent: i32) {
-        let is_reaped = |failure: &Failure| {
-            failure.parent == parent && parent_of(failure.process) != Some(parent)
+        let is_reaped = |zombie: &mut Zombie| {
+            zombie.parent == parent && parent_of(zombie.process) != Some(parent)
         };
-        self.unreaped.retain(|failure| !is_reaped(failure));
+        for _failure in self.unreaped.extract_if(.., is_reaped).filter(|zombie| zombie.has_failed) {
+            self.informed.insert(parent);
+        }
     }
 
     /// Takes the status of a process that has ended.
     pub(super) fn on_end(&mut self, process: i32, member: &Member, status: ExitStatus) {
         self.signalled.remove(&process);
         self.searched.remove(&process);
-        for failure in self.unreaped.extract_if(.., |failure| failure.parent == process) {
-            failure.line.inspect(|line| print_line(line));
-            self.has_failed = true;
+        let mut leaves_keeper = member.leaves_keeper;
+        for zombie in self.unreaped.extract_if(.., |zombie| zombie.parent == process) {
+            zombie.line.inspect(|line| print_line(line));
+            self.has_failed |= zombie.has_failed;
+            leaves_keeper = true;
         }
-        if !member.is_keeper || exits::is_clean(status, self.stop_signal) {
+        let is_uninformed = !self.informed.remove(&process) && !member.holds_data;
+        let is_excused = leaves_keeper && is_uninformed && status.code().is_some();
+        if !member.is_keeper {
             return;
+        }
+        if is_excused || exits::is_clean(status, self.stop_signal) {
+            let zombie = |parent| Zombie { process, parent, has_failed: false, line: None };
+            return self.unreaped.extend(member.parent.map(zombie));
         }
         let mut line = Some(exits::failure_line(&member.name, status, self.stop_signal));
         let is_inexcusable = member.is_server && exits::is_abrupt(status);
@@ -96,7 +112,7 @@ impl Stopping {
         match member.parent {
             Some(parent) if !is_inexcusable => {
                 let line = if self.is_judge { line } else { None };
-                self.unreaped.push(Failure { process, parent, line });
+                self.unreaped.push(Zombie { process, parent, has_failed: true, line });
             }
             _ => self.has_failed = true,
         }
@@ -138,6 +154,29 @@ mod tests {
             assert!(!fails(&Member::default(), status, false), "it holds no data");
         }
         assert!(!fails(&orphan, SIGTERM, false));
+    }
+
+    #[test]
+    fn a_wrappers_error_counts_unless_it_exits_before_its_server_and_has_no_data() {
+        let server = Member { parent: Some(PARENT), is_keeper: true, ..Member::default() };
+        let wrapper = || Member { is_keeper: true, ..Member::default() };
+        let early = || Member { leaves_keeper: true, ..wrapper() };
+        for (wrapper, child, fails) in [
+            (early(), None, false),
+            (wrapper(), Some((0, false)), false),
+            (wrapper(), Some((1 << 8, false)), true),
+            (wrapper(), Some((0, true)), true),
+            (early(), Some((1 << 8, true)), true),
+            (Member { holds_data: true, ..early() }, None, true),
+        ] {
+            let mut stopping = Stopping::new(SIGTERM, true);
+            if let Some((status, is_reaped)) = child {
+                stopping.on_end(CHILD, &server, ExitStatus::from_raw(status));
+                is_reaped.then(|| stopping.before_exit(PARENT));
+            }
+            stopping.on_end(PARENT, &wrapper, ExitStatus::from_raw(1 << 8));
+            assert_eq!(stopping.has_failed, fails, "{child:?}");
+        }
     }
 
     #[test]

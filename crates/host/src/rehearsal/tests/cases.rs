@@ -4,7 +4,7 @@ use super::program::{Fake, Instance, Version};
 use crate::rehearsal::{
     routes::DiscardedRoutes,
     script::Change,
-    stage::Setback,
+    stage::{Replayed, Setback},
     verdict::{Fault, FaultKind, Pass, Verdict},
 };
 
@@ -141,32 +141,61 @@ async fn a_post_that_reads_is_a_probe_and_one_that_deletes_raises_no_alarm() {
     assert!(fault(Fake::after(rpc, &lines).checkpoint().await).text.starts_with("POST /orders"));
 
     let queue: Version = |shop, line, body| {
-        if !["POST /next", "GET /take"].contains(&line) {
+        if !["POST /next", "GET /take", "GET /drop"].contains(&line) {
             return IN_FILE(shop, line, body);
         }
         let rows = shop.files.at("orders");
         let length = rows.find(';').map_or(0, |end| end + 1);
-        (200, rows.drain(..length).collect())
+        let taken = String::from_iter(rows.drain(..length));
+        (200, if line == "GET /drop" { String::new() } else { taken })
     };
     let writes = Vec::from_iter((0..20).map(|number| format!("POST /orders item{number}")));
-    for (next, is_tested) in [("POST /next", true), ("GET /take", false)] {
+    for next in ["POST /next", "GET /take", "GET /drop"] {
         let lines = Vec::from_iter(writes.iter().map(String::as_str).chain([next, "GET /orders"]));
-        match Fake::after(queue, &lines).checkpoint().await {
-            Verdict::Passed(pass) => assert!(is_tested && pass.requests > 0),
-            verdict => assert!(!is_tested && matches!(verdict, Verdict::Untested(_))),
-        }
+        assert_eq!(pass(Fake::after(queue, &lines).checkpoint().await).requests, 1, "{next}");
     }
 }
 
 #[tokio::test]
-async fn a_probe_without_an_answer_is_left_out() {
+async fn a_probe_without_an_answer_is_left_out_and_leaves_a_doubt_if_no_other_shows_data() {
     let shop: Version = |shop, line, body| match line {
-        "GET /poll" if shop.now > ORDERS.len() => (0, String::new()),
-        "GET /poll" => (200, String::new()),
-        _ => IN_MEMORY(shop, line, body),
+        _ if !line.starts_with("GET /poll") => IN_MEMORY(shop, line, body),
+        _ if shop.now > 20 => (0, String::new()),
+        _ => (200, String::new()),
     };
-    let lines = [&ORDERS[..], &["GET /poll"]].concat();
+    let polls = Vec::from_iter((0..17).map(|number| format!("GET /poll/{number}")));
+    let lines = Vec::from_iter(ORDERS.into_iter().chain(polls.iter().map(String::as_str)));
     assert_eq!(fault(Fake::after(shop, &lines).checkpoint().await).routes, ["/orders"]);
+
+    let silent: Version = |shop, line, body| match line {
+        "GET /orders" if shop.now >= ORDERS.len() => (0, String::new()),
+        _ => IN_FILE(shop, line, body),
+    };
+    let limited: Version = |shop, line, body| match line {
+        "GET /orders" if shop.now >= ORDERS.len() => (429, String::new()),
+        _ => IN_FILE(shop, line, body),
+    };
+    for shop in [silent, limited] {
+        let reason = "GET /orders gives no data, and no other request shows any".to_owned();
+        assert_eq!(Fake::after(shop, &ORDERS).checkpoint().await, Verdict::Untested(reason));
+    }
+}
+
+#[tokio::test]
+async fn a_replay_that_differs_is_judged_unless_it_loses_a_write() {
+    let mut fake = Fake::after(IN_MEMORY, &ORDERS);
+    fake.failing_replays = vec![Replayed::Exactly];
+    assert_eq!(fault(fake.checkpoint().await).routes, ["/orders"]);
+    fake.failing_replays.push(Replayed::All);
+    assert!(matches!(fake.checkpoint().await, Verdict::Untested(_)));
+}
+
+#[tokio::test]
+async fn a_case_that_a_further_instance_fails_to_decide_is_a_doubt() {
+    let in_memory: Version = |shop, line, body| count(shop.memory.at("n"), line, body);
+    let mut fake = Fake::after(in_memory, &ORDERS);
+    fake.failing_replays = vec![Replayed::Reads];
+    assert!(matches!(fake.checkpoint().await, Verdict::Untested(_)));
 }
 
 #[tokio::test]

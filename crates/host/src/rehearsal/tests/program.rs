@@ -42,6 +42,7 @@ pub(super) struct Fake {
     /// What goes wrong at the save, and at the start after it.
     pub(super) save: Result<(), Setback>,
     pub(super) restart: Result<(), Setback>,
+    pub(super) failing_replays: Vec<Replayed>,
 }
 
 impl Fake {
@@ -55,6 +56,7 @@ impl Fake {
             starts: 0,
             save: Ok(()),
             restart: Ok(()),
+            failing_replays: Vec::new(),
         };
         let mut cookie = String::new();
         for (entry, line) in lines.iter().enumerate() {
@@ -116,8 +118,11 @@ impl Stage for Fake {
     }
 
     async fn replay(&mut self, replayed: Replayed) -> Result<(), Setback> {
+        if self.failing_replays.contains(&replayed) {
+            return Err(Setback::Doubt("a replay differs".into()));
+        }
         for (entry, Exchange { request, .. }) in self.log.clone().iter().enumerate() {
-            if replayed == Replayed::All || !is_write(request) {
+            if replayed != Replayed::Reads || !is_write(request) {
                 self.execute(request, entry);
             }
         }

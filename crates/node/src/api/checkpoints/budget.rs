@@ -25,6 +25,7 @@ impl Budget {
     }
 
     /// Whether the replica votes without a rehearsal. A hold ignores this.
+    #[cfg_attr(not(test), expect(dead_code, reason = "no checkpoint skips its rehearsal"))]
     pub(super) fn is_spent(&self, now: Instant) -> bool {
         self.paid_at > now + CREDIT
     }

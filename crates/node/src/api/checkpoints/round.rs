@@ -1,7 +1,10 @@
 //! Decides which kind of checkpoint a replica rehearses next, between two switches.
 
 use super::tail::Tail;
-use quorate_host::{CheckpointKind, CheckpointVote, rehearsal::Hold};
+use quorate_host::{
+    CheckpointKind, CheckpointVote,
+    rehearsal::{Doubt, Hold, Verdict},
+};
 use quorate_types::{Committee, Digest, Index, ReplicaId};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,8 +38,23 @@ pub(super) struct Track {
     /// It is 0 without checkpoints.
     pub(super) interval: u64,
     pub(super) hold: Option<Hold>,
+    pub(super) doubt: Option<Doubt>,
     /// Whether the replica has resolved to vote, so that a lost vote needs no further rehearsal.
     pub(super) is_cleared: bool,
+}
+
+impl Track {
+    /// Whether the replica withholds a vote of its own.
+    pub(super) fn is_held(&self) -> bool {
+        self.hold.is_some() || self.doubt.is_some()
+    }
+
+    /// Takes the verdict of a rehearsal.
+    pub(super) fn judge(&mut self, verdict: Verdict) {
+        self.doubt = Doubt::after(&verdict);
+        self.hold = Hold::after(self.hold.take(), verdict, self.since);
+        self.is_cleared = !self.is_held();
+    }
 }
 
 /// What a replica knows besides its round.
@@ -58,19 +76,54 @@ impl Round {
         }
     }
 
-    /// Waits longer for a split to end if the previous round has ended in one, without a dump.
+    /// If the previous round has ended without a dump, keeps its doubt about that. After a split,
+    /// it waits longer for the next one to end.
     pub(super) fn follow(&mut self, previous: &Self) {
         let last_dump = |round: &Self| round.dump.as_ref().map(|dump| dump.since);
         if last_dump(self) == last_dump(previous) {
             let factor = if previous.split_at.is_some() { 2 } else { 1 };
             self.split_time = SPLIT_TIME_MAX.min(previous.split_time * factor);
+            if let Some((dump, earlier)) = self.dump.as_mut().zip(previous.dump.as_ref()) {
+                dump.doubt.clone_from(&earlier.doubt);
+            }
         }
     }
 
     /// Returns why this replica withholds a vote, if it does.
     pub(super) fn hold_reason(&self) -> Option<String> {
         let of_dump = || self.dump.as_ref()?.hold.as_ref().map(Hold::reason_against_dump);
-        self.plain.hold.as_ref().map(Hold::reason).or_else(of_dump)
+        let of_doubt = || self.doubts().next().map(Doubt::reason);
+        self.plain.hold.as_ref().map(Hold::reason).or_else(of_dump).or_else(of_doubt)
+    }
+
+    fn doubts(&self) -> impl Iterator<Item = &Doubt> {
+        [&self.plain].into_iter().chain(&self.dump).filter_map(|track| track.doubt.as_ref())
+    }
+
+    /// Returns the vote of a replica that cannot judge for itself, once a correct member has cast
+    /// it. No hold is ever overruled.
+    pub(super) fn vote_to_follow(
+        &self,
+        Situation { me, committee, .. }: Situation,
+        is_broken: bool,
+    ) -> Option<CheckpointVote> {
+        let since = self.tail.wanted_by_others(committee)?;
+        let is_held = self.plain.hold.as_ref().is_some_and(|hold| hold.applies_after(since));
+        let is_in_doubt = since == self.tail.since && self.doubts().next().is_some();
+        if is_held || !(is_broken || is_in_doubt) {
+            return None;
+        }
+        let voters = self.tail.voters(since, committee);
+        let holds_dump = self.dump.as_ref().is_some_and(|dump| dump.hold.is_some());
+        let may_dump = !holds_dump && !self.doubts().any(Doubt::lacks_room);
+        let kind = if may_dump && voters.for_dump.has_one_correct() {
+            CheckpointKind::Dump
+        } else if (is_broken || self.plain.doubt.is_some()) && voters.for_plain.has_one_correct() {
+            CheckpointKind::Plain
+        } else {
+            return None;
+        };
+        Some(CheckpointVote { replica: me, since, kind }).filter(|vote| !self.tail.has_cast(*vote))
     }
 
     /// Returns the checkpoint that the replica should rehearse and vote for now.
@@ -93,8 +146,8 @@ impl Round {
 
     fn wants_dump(&self, situation: Situation) -> bool {
         let Some(dump) = &self.dump else { return false };
-        if self.plain.hold.is_some()
-            || dump.hold.is_some() && !situation.may_retry_dump
+        if self.plain.is_held()
+            || dump.is_held() && !situation.may_retry_dump
             || self.has_cast(situation.me, CheckpointKind::Dump)
         {
             return false;
@@ -118,7 +171,7 @@ impl Round {
             return is_due && self.split_at.is_some_and(has_waited);
         }
         // With scripts, no plain checkpoint erases. But its hold must be able to end.
-        let helps_erasure = self.dump.is_none() || plain.hold.is_some();
+        let helps_erasure = self.dump.is_none() || plain.is_held();
         is_due || situation.is_erasure_due && helps_erasure
     }
 }
@@ -130,11 +183,12 @@ mod tests {
         CheckpointKind::*,
         *,
     };
-    use quorate_host::rehearsal::{Fault, FaultKind, Verdict};
+    use quorate_host::rehearsal::{Fault, FaultKind, NO_ROOM, Pass};
 
     /// The last dump was at entry 1.
     fn round(entries: &str, dump_interval: u64) -> Round {
-        let track = |since, interval| Track { since, interval, hold: None, is_cleared: false };
+        let track =
+            |since, interval| Track { since, interval, hold: None, doubt: None, is_cleared: false };
         Round {
             start: None,
             needs_votes: true,
@@ -186,6 +240,42 @@ mod tests {
             let erasing = Situation { is_erasure_due: true, ..situation() };
             assert_eq!(round.next_vote(erasing), expected);
             assert_eq!(round.next_vote(Situation { may_retry_dump: true, ..erasing }), Some(Dump));
+        }
+    }
+
+    #[test]
+    fn a_doubt_withholds_the_vote_until_a_pass_but_ends_no_hold() {
+        let untested = || Verdict::Untested("slow".into());
+        let mut round = round("c", 40);
+        round.plain.judge(untested());
+        assert!(!round.plain.is_cleared && round.hold_reason().unwrap().ends_with("slow"));
+        round.plain.judge(Verdict::Passed(Pass::default()));
+        assert!(round.plain.is_cleared && round.hold_reason().is_none());
+        round.plain.judge(Fault::of_program(FaultKind::NotSaved, "unsaved".into()).into());
+        round.plain.judge(untested());
+        assert_eq!(round.hold_reason().unwrap(), "unsaved");
+    }
+
+    #[test]
+    fn a_replica_in_doubt_follows_a_correct_member_but_not_into_a_dump_without_room() {
+        for (entries, (doubted, reason), expected) in [
+            ("c 1@15", (Plain, "slow"), None),
+            ("c 1@15 2@15", (Plain, "slow"), Some(Plain)),
+            ("c 1@15 2@15 0@15", (Plain, "slow"), None),
+            ("c 1@99 2@99", (Plain, "slow"), None),
+            ("c 1@15 2@15", (Dump, "slow"), None),
+            ("c d1@15 d2@15", (Dump, "slow"), Some(Dump)),
+            ("c d1@15 d2@15", (Dump, NO_ROOM), None),
+            ("c 1@15 2@15", (Plain, NO_ROOM), Some(Plain)),
+        ] {
+            let mut round = round(entries, 40);
+            assert_eq!(round.vote_to_follow(situation(), false), None);
+            round.track(doubted).judge(Verdict::Untested(reason.into()));
+            let followed = round.vote_to_follow(situation(), false).map(|vote| vote.kind);
+            assert_eq!(followed, expected, "{entries}");
+            round.plain.judge(Fault::of_program(FaultKind::LostData, String::new()).into());
+            round.plain.judge(Verdict::Untested(reason.into()));
+            assert_eq!(round.vote_to_follow(situation(), false), None);
         }
     }
 

@@ -59,7 +59,7 @@ impl Tail {
         }
     }
 
-    pub(super) fn voters(&self, since: Index, committee: Committee) -> CheckpointVoters {
+    pub(in crate::api) fn voters(&self, since: Index, committee: Committee) -> CheckpointVoters {
         let mut voters = CheckpointVoters::new(committee);
         for ((replica, kind), _named) in
             self.votes.iter().filter(|(_voter, named)| **named == since)

@@ -7,8 +7,8 @@
 
 use super::{
     STATUS_LAG_MAX,
-    rehearsal::{WAIT_MAX, judge},
-    waiting::{CATCH_UP_TIMEOUT, wait_until},
+    rehearsal::{Backing, judge},
+    waiting::{CATCH_UP_TIMEOUT, wait_until, wait_without_limit},
 };
 use crate::api::{backend::Node, checkpoints::tail::Tail};
 use quorate_gateway::{
@@ -17,7 +17,7 @@ use quorate_gateway::{
 use quorate_host::{
     CHECKPOINT_HELD, CheckpointKind, CheckpointVote, InstanceMetrics, InstanceState,
     program::{ProgramPlan, parse_digest, states::KeptStates},
-    rehearsal::{DiscardedRoutes, FaultKind, Hold},
+    rehearsal::{DiscardedRoutes, Doubt, FaultKind, Hold},
 };
 use quorate_types::{Digest, Index, Refusal, ReplicaId};
 
@@ -187,11 +187,21 @@ impl Node {
         check_holds(&holds, &discarded)?;
         let verdict = tokio::select! {
             verdict = rehearser.checkpoint_now(ticket.kind, discarded) => verdict,
-            true = wait_until(WAIT_MAX, || later_switch(instance, ticket).is_some()) => {
-                return Ok(None);
-            }
+            () = wait_without_limit(|| later_switch(instance, ticket).is_some()) => return Ok(None),
         };
-        judge(verdict, false).map(Some)
+        let mut backing = Backing::None;
+        if let Some(doubt) = Doubt::after(&verdict) {
+            let tail = self.read_tail(ticket.since).await?;
+            let voters = tail.voters(ticket.since, self.config.committee());
+            let is_backed = match ticket.kind {
+                CheckpointKind::Plain => voters.for_plain.has_one_correct(),
+                CheckpointKind::Dump => voters.for_dump.has_one_correct() && !doubt.lacks_room(),
+            };
+            if is_backed {
+                backing = Backing::CorrectMember;
+            }
+        }
+        judge(verdict, backing).map(Some)
     }
 
     async fn order_vote(&self, ticket: Ticket) -> Result<(), Refusal> {

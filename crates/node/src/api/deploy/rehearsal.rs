@@ -1,20 +1,27 @@
-//! Rehearses a deployment, and refuses to vote for one that loses data or does not start.
+//! Rehearses a deployment, and refuses to vote for one that may lose data or does not start.
 
-use super::{outdated, waiting::wait_until};
+use super::{missing::follows_correct_member, outdated, waiting::wait_without_limit};
 use crate::api::backend::{Node, blocking};
 use quorate_gateway::{NewVersion, ProgramWarning, Rehearsal};
 use quorate_host::{
+    CheckpointKind,
     program::{quote_for_shell, versions::ProgramVersions},
-    rehearsal::{DiscardedRoutes, Fault, FaultKind, Pass, Verdict},
+    rehearsal::{DiscardedRoutes, Fault, FaultKind, Hold, Pass, Verdict},
 };
 use quorate_replica::{Deployments, deploy};
 use quorate_types::{Digest, Index, Refusal};
-use std::time::Duration;
 
 const DROPS_DATA: &str = "deploy-drops-data";
 
-/// Longer than any rehearsal, including its wait for another operator's.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(3_600);
+/// What may stand in for a rehearsal that has not passed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Backing {
+    None,
+    /// f + 1 other members have voted, so a correct one has evidence. That only ends a doubt.
+    CorrectMember,
+    /// The way back is never refused, because operators may have no other.
+    WayBack,
+}
 
 impl Node {
     /// Returns `None` if the operator has discarded every route.
@@ -26,25 +33,43 @@ impl Node {
         deployments: &Deployments,
     ) -> Result<Option<Rehearsal>, Refusal> {
         let discarded = DiscardedRoutes::among(&new.discard);
-        let Some(rehearser) = self.rehearser.as_ref() else { return Ok(None) };
+        let (Some(rehearser), Some(instance)) = (&self.rehearser, self.status.instance()) else {
+            return Ok(None);
+        };
         if discarded.covers_all() {
             return Ok(None);
         }
-        let running = self.status.instance().and_then(|instance| instance.version());
-        let verdict = if !self.config.layer2().is_empty() {
-            Verdict::Untested("with layer 2, sequencers answer ahead of the log".to_owned())
-        } else if deployments.version.is_some_and(|decided| Some(decided) != running) {
-            Verdict::Untested("this replica has not started the running version".to_owned())
-        } else {
-            let is_decided = || self.deployments().count != deployments.count;
-            tokio::select! {
-                verdict = rehearser.deployment(version, new.again.is_some(), discarded) => verdict,
-                _ = wait_until(WAIT_MAX, is_decided) => return Err(outdated()),
+        let rehearsal = async {
+            if !self.config.layer2().is_empty() {
+                return Verdict::Exempt("with layer 2, sequencers answer ahead of the log".into());
             }
+            let has_started =
+                || deployments.version.is_none_or(|it| Some(it) == instance.version());
+            wait_without_limit(|| has_started() || instance.is_broken()).await;
+            if !has_started() {
+                return Verdict::Exempt("this replica has not started the running version".into());
+            }
+            let since = instance.last_start().map(|(since, _version)| since);
+            let hold =
+                since.and_then(|it| Hold::read(&self.config.data(), CheckpointKind::Plain, it));
+            let earlier = hold.as_ref().map(|hold| &hold.fault);
+            rehearser.deployment(version, new.again.is_some(), discarded, earlier).await
         };
-        let goes_back = matches!(verdict, Verdict::Failed(_))
-            && self.is_previous(versions, version, deployments).await?;
-        judge(verdict, goes_back).map(Some)
+        let is_decided = || self.deployments().count != deployments.count;
+        let verdict = tokio::select! {
+            verdict = rehearsal => verdict,
+            () = wait_without_limit(is_decided) => return Err(outdated()),
+        };
+        let voter = (self.config.me(), self.config.committee());
+        let backing = match verdict {
+            Verdict::Passed(_) | Verdict::Exempt(_) => Backing::None,
+            _ if self.is_previous(versions, version, deployments).await? => Backing::WayBack,
+            _ if follows_correct_member(version, &self.deployments(), voter) => {
+                Backing::CorrectMember
+            }
+            _ => Backing::None,
+        };
+        judge(verdict, backing).map(Some)
     }
 
     /// Whether a version is the program that ran before the running one.
@@ -72,16 +97,25 @@ impl Node {
     }
 }
 
-/// The way back is never refused, because operators may have no other.
-pub(super) fn judge(verdict: Verdict, goes_back: bool) -> Result<Rehearsal, Refusal> {
+pub(super) fn judge(verdict: Verdict, backing: Backing) -> Result<Rehearsal, Refusal> {
     match verdict {
         Verdict::Passed(Pass { requests, notes, .. }) => {
             Ok(Rehearsal { requests: requests as u64, notes, ..Rehearsal::default() })
         }
-        Verdict::Untested(reason) => Ok(Rehearsal { untested: Some(reason), ..Default::default() }),
+        Verdict::Untested(reason) if backing == Backing::None => {
+            let detail = format!(
+                "no vote was cast, because this cannot be tested, and might lose data. Fix the \
+                 cause, or repeat this once more than f others have voted for it. --discard / \
+                 skips the test. The cause: {reason}"
+            );
+            Err(Refusal::new(409, "deploy-untested", detail))
+        }
+        Verdict::Exempt(reason) | Verdict::Untested(reason) => {
+            Ok(Rehearsal { untested: Some(reason), ..Rehearsal::default() })
+        }
         Verdict::Failed(fault) => {
             let (code, reason) = describe(&fault);
-            if !goes_back && fault.kind != FaultKind::Unavailable {
+            if backing != Backing::WayBack && fault.kind != FaultKind::Unavailable {
                 return Err(Refusal::new(409, code, with_advice(&reason, &fault)));
             }
             let warning = Some(ProgramWarning { code: code.to_owned(), reason });
@@ -134,7 +168,7 @@ mod tests {
             (FaultKind::NotSaved, DROPS_DATA, "(--discard / skips"),
             (FaultKind::NotStarting, "deploy-not-starting", "(--discard / skips"),
         ] {
-            let refusal = judge(failed(kind), false).unwrap_err();
+            let refusal = judge(failed(kind), Backing::CorrectMember).unwrap_err();
             assert_eq!(refusal.code, code);
             assert!(refusal.detail.contains(advice), "{refusal:?}");
             assert!(refusal.detail.contains("GET /orders"), "{refusal:?}");
@@ -142,9 +176,18 @@ mod tests {
     }
 
     #[test]
-    fn the_way_back_a_locked_program_and_a_doubt_get_the_vote() {
-        assert!(judge(failed(FaultKind::LostData), true).unwrap().warning.is_some());
-        assert!(judge(failed(FaultKind::Unavailable), false).unwrap().warning.is_some());
-        assert!(judge(Verdict::Untested("no room".into()), false).unwrap().untested.is_some());
+    fn the_way_back_and_a_locked_program_get_the_vote() {
+        assert!(judge(failed(FaultKind::LostData), Backing::WayBack).unwrap().warning.is_some());
+        assert!(judge(failed(FaultKind::Unavailable), Backing::None).unwrap().warning.is_some());
+    }
+
+    #[test]
+    fn a_doubt_gets_the_vote_only_after_a_correct_member_or_on_the_way_back() {
+        let doubt = || Verdict::Untested("no room".into());
+        assert_eq!(judge(doubt(), Backing::None).unwrap_err().code, "deploy-untested");
+        for backing in [Backing::CorrectMember, Backing::WayBack] {
+            assert!(judge(doubt(), backing).unwrap().untested.is_some());
+        }
+        assert!(judge(Verdict::Exempt("layer 2".into()), Backing::None).is_ok());
     }
 }

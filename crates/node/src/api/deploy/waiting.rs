@@ -10,10 +10,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns whether the condition was met in time.
 pub(super) async fn wait_until(limit: Duration, is_met: impl Fn() -> bool) -> bool {
-    let met = async {
-        while !is_met() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    timeout(limit, met).await.is_ok()
+    timeout(limit, wait_without_limit(is_met)).await.is_ok()
+}
+
+pub(super) async fn wait_without_limit(is_met: impl Fn() -> bool) {
+    while !is_met() {
+        sleep(POLL_INTERVAL).await;
+    }
 }

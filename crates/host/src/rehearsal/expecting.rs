@@ -1,0 +1,144 @@
+//! Brings an instance to the log's end, and finds out what the probes show there.
+//!
+//! A probe that disturbs the instance is left out, and the replay then begins again.
+
+use super::{
+    comparison::{Answer, Expectations, has_shrunk},
+    marks::is_write,
+    observer::Observer,
+    probes::{LoggedCalls, Probe},
+    routes::route_of,
+    stage::{Origin, Replayed, Setback, Stage},
+};
+
+/// How often a replay may differ. The next one goes on after a difference.
+const EXACT_REPLAYS_MAX: usize = 2;
+
+/// How often probes are left out.
+const DISTURBANCES_MAX: usize = 8;
+
+/// Why the probes must be sent to a new instance.
+enum Disturbance {
+    /// The probe at this position got no answer.
+    Unanswered(usize, Setback),
+    /// The probes at these positions delete marks.
+    Deleting(Vec<usize>),
+}
+
+impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
+    /// Leaves the instance running. Fails with the reason why nothing can be expected.
+    pub(super) async fn expect(&mut self, mut probes: Vec<Probe>) -> Result<Expectations, String> {
+        let mut differences = 0;
+        let mut unanswered = None;
+        let mut reason = String::new();
+        for _attempt in 0..=DISTURBANCES_MAX {
+            self.replay(&mut differences).await.map_err(Setback::into_reason)?;
+            match self.find_steady_passes(&probes).await {
+                Ok(passes) => {
+                    let mut expected = Expectations::of_passes(&probes, passes);
+                    expected.unanswered = unanswered.or(expected.unanswered);
+                    return Ok(expected);
+                }
+                Err(Disturbance::Unanswered(position, setback)) => {
+                    let route = |probe: &Probe| route_of(&probe.request.path);
+                    let silent = probes.remove(position);
+                    probes.retain(|probe| route(probe) != route(&silent));
+                    unanswered.get_or_insert(silent);
+                    reason = setback.into_reason();
+                }
+                Err(Disturbance::Deleting(positions)) => {
+                    positions.iter().rev().for_each(|position| _ = probes.remove(*position));
+                    "the probes themselves delete data".clone_into(&mut reason);
+                }
+            }
+        }
+        Err(reason)
+    }
+
+    /// Each difference teaches the stage to pace the next replay.
+    async fn replay(&mut self, differences: &mut usize) -> Result<(), Setback> {
+        while *differences < EXACT_REPLAYS_MAX {
+            self.stage.start(Origin::LastState).await?;
+            if self.stage.replay(Replayed::Exactly).await.is_ok() {
+                return Ok(());
+            }
+            *differences += 1;
+        }
+        self.stage.start(Origin::LastState).await?;
+        self.stage.replay(Replayed::All).await
+    }
+
+    /// Returns two passes between which no mark has vanished. A message that is shown once costs
+    /// only a pass.
+    async fn find_steady_passes(
+        &mut self,
+        probes: &[Probe],
+    ) -> Result<[Vec<Answer>; 2], Disturbance> {
+        let mut first = self.pass(probes).await?;
+        let mut second = self.pass(probes).await?;
+        if has_shrunk(&first, &second) {
+            first = std::mem::replace(&mut second, self.pass(probes).await?);
+        }
+        if !has_shrunk(&first, &second) {
+            return Ok([first, second]);
+        }
+        let has_lost =
+            |position: &usize| !first[*position].marks.is_subset(&second[*position].marks);
+        let witnesses = Vec::from_iter((0..probes.len()).filter(has_lost));
+        Err(Disturbance::Deleting(self.find_deleting(probes, witnesses).await?))
+    }
+
+    /// Returns the probes after which a witness shows less, in the order of their positions. If
+    /// the data has run out, it blames the witnesses and all writes.
+    async fn find_deleting(
+        &mut self,
+        probes: &[Probe],
+        witnesses: Vec<usize>,
+    ) -> Result<Vec<usize>, Disturbance> {
+        let mut deleting = Vec::new();
+        for witness in witnesses.iter().copied() {
+            if self.deletes(probes, None, witness).await? {
+                deleting.push(witness);
+            }
+        }
+        if let (Some(witness), []) = (witnesses.first(), &deleting[..]) {
+            for suspect in 0..probes.len() {
+                if self.deletes(probes, Some(suspect), *witness).await? {
+                    deleting.push(suspect);
+                }
+            }
+        }
+        if deleting.is_empty() {
+            let is_blamed = |at: &usize| witnesses.contains(at) || is_write(&probes[*at].request);
+            deleting.extend((0..probes.len()).filter(is_blamed));
+        }
+        Ok(deleting)
+    }
+
+    /// Whether a witness shows less the second time, with a suspect in between or without.
+    async fn deletes(
+        &mut self,
+        probes: &[Probe],
+        suspect: Option<usize>,
+        witness: usize,
+    ) -> Result<bool, Disturbance> {
+        let before = self.ask_at(probes, witness).await?;
+        if let Some(suspect) = suspect {
+            self.ask_at(probes, suspect).await?;
+        }
+        Ok(!before.marks.is_subset(&self.ask_at(probes, witness).await?.marks))
+    }
+
+    async fn pass(&mut self, probes: &[Probe]) -> Result<Vec<Answer>, Disturbance> {
+        let mut answers = Vec::new();
+        for position in 0..probes.len() {
+            answers.push(self.ask_at(probes, position).await?);
+        }
+        Ok(answers)
+    }
+
+    async fn ask_at(&mut self, probes: &[Probe], position: usize) -> Result<Answer, Disturbance> {
+        let answer = self.ask(&probes[position].request).await;
+        answer.map_err(|setback| Disturbance::Unanswered(position, setback))
+    }
+}
