@@ -18,6 +18,7 @@ mod timers;
 mod tokens;
 mod traced;
 
+use libtest_mimic::{Arguments, Trial};
 use quorate_host::{
     ReplayProgram,
     agreed::{read_program_secret, save_program_secret},
@@ -33,6 +34,7 @@ use sequencer::Sequencer;
 use site::{Site, command};
 use std::{
     fs,
+    process::ExitCode,
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -76,6 +78,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     saves::zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save
     saves::a_sequencer_keeps_no_files_of_a_failed_save_at_a_deployment
     stops::a_server_gets_one_signal_whether_or_not_its_wrapper_forwards_it
+    stops::a_wrapper_that_exits_before_its_server_is_judged_by_that
     stops::a_wrapper_that_ignores_the_stop_only_delays_it
     stops::a_save_that_its_own_supervisor_kills_is_no_checkpoint_from_edition_4_on
     stops::the_first_thread_gets_a_signal_that_a_continue_follows
@@ -121,7 +124,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled
 };
 
-fn main() {
+fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     if let [command, role] = &arguments[..]
         && command == GUARD_COMMAND
@@ -129,15 +132,16 @@ fn main() {
         let Err(reason) = run_program(role);
         panic!("{reason}");
     }
-    let filters: Vec<_> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
-    let matches = |name: &str| filters.is_empty() || filters.iter().any(|it| name.contains(*it));
-    let runs_none = arguments.iter().any(|it| it == "--ignored" || it == "--list");
-    let selected: Vec<_> = TESTS.iter().filter(|it| matches(it.0) && !runs_none).collect();
-    for (name, test) in &selected {
-        test();
-        println!("test {name} ... ok");
-    }
-    println!("test result: ok. {} passed; 0 failed", selected.len());
+    let mut arguments = Arguments::from_args();
+    // Many of these tests have deadlines that a busy neighbour would break.
+    arguments.test_threads.get_or_insert(1);
+    let trial = |&(name, test): &(&str, fn())| {
+        Trial::test(name, move || {
+            test();
+            Ok(())
+        })
+    };
+    libtest_mimic::run(&arguments, TESTS.iter().map(trial).collect()).exit_code()
 }
 
 fn replicas_and_sequencers_start_a_program_equally_at_a_checkpoint() {
