@@ -24,8 +24,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from wan.cluster import Cluster, Plan, fetch, find_binary, run_load, running
 from wan.network import Links, enter_namespace
+from wan.plan import Plan, fetch, find_binary, run_load, running
 
 FLASK = "exec gunicorn -b 127.0.0.1:$PORT notes:app"
 LOADS = {"kv": "--payload 512 --keys 1000", "flask": "--method GET --path / --payload 0"}
@@ -38,32 +38,32 @@ BODY_BYTES = [4_000_000, 100_000, 260_000, 500_000, 1_040_000, 4_000_000]
 IDLE_SECONDS = 4
 
 
-def upload(cluster: Cluster, size: int) -> float | str:
+def upload(plan: Plan, size: int) -> float | str:
     """Writes random bytes through a backup. Returns the seconds, or the status of a failure."""
-    gateway = cluster.replicas[(cluster.progress()[0] + 2) % len(cluster.replicas)]
+    gateway = plan.members()[(plan.progress()[0] + 2) % plan.replicas]
     body, began = os.urandom(size), time.monotonic()
     status, _body = fetch(f"{gateway.url}/kv/upload", "PUT", body, timeout=120)
     return round(time.monotonic() - began, 1) if 200 <= status < 300 else f"status {status}"
 
 
-def measure_service(cluster: Cluster, row: str, options: argparse.Namespace) -> dict[str, Any]:
+def measure_service(plan: Plan, row: str, options: argparse.Namespace) -> dict[str, Any]:
     load = f"{LOADS[row]} --duration {options.seconds}s --warm-up 2s --connections"
     # The same load generator counts for both builds.
-    alone = run_load(options.binary, cluster.targets()[2:3], f"{load} 1")
-    many = run_load(options.binary, cluster.targets(), f"{load} 50")
+    alone = run_load(options.binary, plan.targets()[2:3], f"{load} 1")
+    many = run_load(options.binary, plan.targets(), f"{load} 50")
     return {
         "p50_ms": round(alone["latency_ms"]["p50"]),
         "rate": round(many["requests_per_second"]),
         "errors": [alone["errors"], many["errors"]],
-        "upload_s": upload(cluster, UPLOAD_BYTES),
+        "upload_s": upload(plan, UPLOAD_BYTES),
     }
 
 
-def measure_bodies(cluster: Cluster) -> dict[str, Any]:
+def measure_bodies(plan: Plan) -> dict[str, Any]:
     times = []
     for size in BODY_BYTES:
         time.sleep(IDLE_SECONDS)
-        times.append([size, upload(cluster, size)])
+        times.append([size, upload(plan, size)])
     return {"seconds": times}
 
 
@@ -71,12 +71,13 @@ def measure(row: str, binary: str, links: Links, options: argparse.Namespace) ->
     with tempfile.TemporaryDirectory(prefix="program-") as files:
         shutil.copy(Path(__file__).parent / "programs/notes.py", files)
         init = ("--run", FLASK, "--files", files) if row == "flask" else ()
-        with running(Plan(binary, links, options.engine, init=init)) as cluster:
+        plan = Plan(binary, links, options.engine, init=init)
+        with running(plan):
             if row == "bodies":
-                figures = measure_bodies(cluster)
+                figures = measure_bodies(plan)
             else:
-                figures = measure_service(cluster, row, options)
-            figures["views"] = cluster.progress()[0]
+                figures = measure_service(plan, row, options)
+            figures["views"] = plan.progress()[0]
     build = "binary" if binary == options.binary else "baseline"
     setting = {"row": row, "build": build, "delay_ms": links.delay_ms, "loss": links.loss}
     print(json.dumps(setting | figures), flush=True)

@@ -21,7 +21,8 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from state import MB, Cluster, executable, positive, print_ratio, print_row
+from cluster import MB, PROGRAMS, Cluster, temporary_cluster
+from state import executable, positive, print_ratio, print_row
 
 BENCH = Path(__file__).resolve().parent
 RUNNING = 2
@@ -68,28 +69,19 @@ def take_dump(cluster: Cluster) -> float:
 
 
 def measure_replica(options: argparse.Namespace, work: Path, size_mb: int) -> Dump:
-    (work / "app").mkdir(parents=True)
-    shutil.copy(BENCH / "programs/database.py", work / "app")
     database_port = str(options.port + 300)
     line = shlex.join([sys.executable, "-S", "database.py", str(options.programs), database_port])
     program = f"--files app --run {shlex.quote(line)} --own-port {database_port} --dump postgres"
     program += " --checkpoint-entries 1000000 --call-timeout 60000 --start-time 60"
-    cluster = Cluster(options.binary, work, options.port, program)
-    program += " --engine hybster --replicas 3"
-    cluster.run(f"init --dir cluster --port {options.port} {program}")
-    try:
+    files = [PROGRAMS / "database.py"]
+    with temporary_cluster(options.binary, options.port, program, files, work) as cluster:
         # The first start needs all members.
-        for number in range(RUNNING + 1):
-            cluster.start(number)
-        cluster.wait_until_serving()
+        cluster.create("--engine hybster --replicas 3", RUNNING + 1)
         cluster.replicas.pop(RUNNING).stop()
         for statement in fill_statements(size_mb):
             cluster.write("POST", "/", statement.encode())
         pause_seconds = median(take_dump(cluster) for _round in range(ROUNDS))
         return Dump(pause_seconds, cluster.replicas[0].memory_mb("VmHWM"))
-    finally:
-        for replica in cluster.replicas.values():
-            replica.stop()
 
 
 def measure_peer(options: argparse.Namespace, work: Path) -> float:
@@ -137,8 +129,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="quorate-dumps-", dir=options.work) as folder:
         work = Path(folder).resolve()
         work.chmod(0o711)
-        small = measure_replica(options, work / "small", max(1, options.size // 10))
-        large = measure_replica(options, work / "large", options.size)
+        small = measure_replica(options, work, max(1, options.size // 10))
+        large = measure_replica(options, work, options.size)
         with ThreadPoolExecutor(RUNNING) as pool:
             peers = [pool.submit(measure_peer, options, work / f"peer{n}") for n in range(RUNNING)]
         peer_seconds = max(peer.result() for peer in peers)

@@ -22,10 +22,9 @@ from pathlib import Path
 from statistics import median
 from typing import Callable, NamedTuple
 
+from cluster import MB, Cluster
 from state import (
     FILL_REQUESTS,
-    MB,
-    Cluster,
     executable,
     positive,
     print_ratio,

@@ -25,43 +25,50 @@ import sys
 import time
 from typing import Any
 
-from wan.cluster import Cluster, Plan, fetch, find_binary, run_load, running
-from wan.network import Links, enter_namespace
+from cluster import Cluster
+from wan.network import Links, Network, enter_namespace
+from wan.plan import Plan, fetch, find_binary, run_load, running
 
 
-def recovery_seconds(cluster: Cluster, timeout: int) -> int | None:
+def recovery_seconds(plan: Plan, timeout: int) -> int | None:
     """Returns how long after the load a write of one byte succeeds, or None."""
     began = time.monotonic()
     while time.monotonic() - began < timeout:
-        status, _body = fetch(f"{random.choice(cluster.targets())}/kv/a", "PUT", b"1")
+        status, _body = fetch(f"{random.choice(plan.targets())}/kv/a", "PUT", b"1")
         if 200 <= status < 300:
             return round(time.monotonic() - began)
         time.sleep(1)
     return None
 
 
-def measure(cluster: Cluster, connections: int, options: argparse.Namespace) -> dict[str, Any]:
+def processor_seconds(cluster: Cluster) -> float:
+    return sum(replica.processor_seconds() for replica in cluster.replicas.values())
+
+
+def measure(
+    plan: Plan, cluster: Cluster, network: Network, connections: int, options: argparse.Namespace
+) -> dict[str, Any]:
     load = f"--connections {connections} --payload {options.payload} --keys 20"
     load += f" --warm-up {options.warm_up}s --duration {options.seconds}s"
     began = time.monotonic()
-    sent_before = cluster.network.sent_bytes()
-    processor_before = cluster.processor_seconds()
-    view_before, entries_before = cluster.progress()
-    report = run_load(options.binary, cluster.targets(), load + " --soft" * options.layer2)
+    sent_before = network.sent_bytes()
+    processor_before = processor_seconds(cluster)
+    view_before, entries_before = plan.progress()
+    report = run_load(options.binary, plan.targets(), load + " --soft" * options.layer2)
     seconds = time.monotonic() - began
-    view, entries = cluster.progress()
-    sent = zip(cluster.network.sent_bytes(), sent_before, strict=True)
+    view, entries = plan.progress()
+    sent = zip(network.sent_bytes(), sent_before, strict=True)
     uplink_bytes = [after - before for after, before in sent]
     return {
-        "engine": cluster.plan.engine,
+        "engine": plan.engine,
         "connections": connections,
         "rate": round(report["requests_per_second"], 2),
         "errors": report["errors"],
         "views": view - view_before,
         "copies": round(sum(uplink_bytes) / max(entries - entries_before, 1) / options.payload, 1),
         "busiest_uplink": round(max(uplink_bytes) * 8e-6 / seconds / options.mbit, 2),
-        "cores": round((cluster.processor_seconds() - processor_before) / seconds, 2),
-        "recovery_s": recovery_seconds(cluster, options.timeout),
+        "cores": round((processor_seconds(cluster) - processor_before) / seconds, 2),
+        "recovery_s": recovery_seconds(plan, options.timeout),
     }
 
 
@@ -77,9 +84,9 @@ def measure_engine(engine: str, options: argparse.Namespace) -> list[dict[str, A
         ordering=tuple(options.ordering),
     )
     measurements = []
-    with running(plan) as cluster:
+    with running(plan) as (cluster, network):
         for connections in options.connections:
-            measurements.append(measure(cluster, connections, options))
+            measurements.append(measure(plan, cluster, network, connections, options))
             print(json.dumps(measurements[-1]), flush=True)
     return measurements
 

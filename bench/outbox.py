@@ -4,16 +4,16 @@ import json
 import sys
 import threading
 import time
-from argparse import Namespace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from statistics import median
 from urllib.request import ProxyHandler, build_opener
 
-from members import STAYING, WAIT_SECONDS_MAX, Cluster, resources, running
+from cluster import Cluster
+from members import STAYING, WAIT_SECONDS_MAX, bench, resources, running
 
-FILES = ["bench/programs/caller.mjs", "examples/outbox/outbox.mjs"]
-PROGRAM = ["--files", "app", "--run", "node caller.mjs", "--call-timeout", "20000"]
+FILES = [Path("bench/programs/caller.mjs"), Path("examples/outbox/outbox.mjs")]
+PROGRAM = "--files app --run 'node caller.mjs' --call-timeout 20000"
 KINDS = ["single", "confirmed"]
 ROUNDS, BURST, BACKLOG = 4, 2_000, 100_000
 
@@ -48,20 +48,20 @@ def deliver(cluster: Cluster, kind: str, count: int) -> int:
 
 
 def writes(cluster: Cluster) -> int:
-    report = cluster.bench("-c 64 -d 10s --method POST --path /count")
+    report = bench(cluster, "-c 64 -d 10s --method POST --path /count")
     if set(report["statuses"]) != {"200"}:
         raise RuntimeError(f"writes failed: {report}")
     return int(report["requests"])
 
 
 def main() -> None:
-    binary, port = Path(sys.argv[1]).resolve(), int(sys.argv[2])
+    binary, port = str(Path(sys.argv[1]).resolve()), int(sys.argv[2])
     server = Server(("127.0.0.1", 0), Receiver)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     url = f"http://127.0.0.1:{server.server_port}"
-    outbox = ["--outbox", *(word for it in KINDS for word in ["--destination", it, url, it])]
-    with running(Namespace(binary=binary, port=port), PROGRAM + outbox, FILES) as cluster:
-        with running(Namespace(binary=binary, port=port + 10), PROGRAM, FILES) as peer:
+    destinations = " ".join(f"--destination {kind} {url} {kind}" for kind in KINDS)
+    with running(binary, port, f"{PROGRAM} --outbox {destinations}", FILES) as cluster:
+        with running(binary, port + 10, PROGRAM, FILES) as peer:
             # The first round warms up.
             rounds = [(writes(cluster), writes(peer)) for _ in range(ROUNDS)][1:]
         print(f"writes in 10 s, with an empty outbox and without: {rounds}")

@@ -3,8 +3,6 @@
 The watchers send what `watch` sends, but verify nothing, because they share the replicas' cores.
 """
 
-# mypy: allow-untyped-calls
-
 from __future__ import annotations
 
 import asyncio
@@ -12,11 +10,11 @@ import random
 import secrets
 import sys
 import time
-from argparse import Namespace
 from pathlib import Path
 from statistics import median
 
-from members import POLICY, STAYING, Cluster, running
+from cluster import POLICY, Cluster
+from members import STAYING, bench, running
 
 ROUNDS, WATCHERS = 4, 1_000
 HEAD = "/.well-known/quorate/log/checkpoint"
@@ -27,11 +25,11 @@ def audit_rate(cluster: Cluster) -> float:
     return float(report["size"] / report["elapsed_s"])
 
 
-def compare_audits(binary: Path, port: int) -> None:
-    first, second = (running(Namespace(binary=binary, port=port + gap)) for gap in [0, 10])
+def compare_audits(binary: str, port: int) -> None:
+    first, second = (running(binary, port + gap) for gap in [0, 10])
     with first as signed, second as unsigned:
-        signed.bench("-c 64 -d 15s --sign")
-        unsigned.bench("-c 64 -d 15s")
+        bench(signed, "-c 64 -d 15s --sign")
+        bench(unsigned, "-c 64 -d 15s")
         rounds = [(audit_rate(signed), audit_rate(unsigned)) for _ in range(ROUNDS)]
     print(f"entries per second in audits, signed and unsigned: {[*map(rounded, rounds)]}")
     print(f"median ratio: {median(own / other for own, other in rounds):.2f}")
@@ -70,7 +68,7 @@ def log_size(cluster: Cluster) -> int:
 
 
 def writes(cluster: Cluster) -> float:
-    return float(cluster.bench("-c 64 -d 8s")["requests"]) / 8
+    return float(bench(cluster, "-c 64 -d 8s")["requests"]) / 8
 
 
 def idle_growth(cluster: Cluster) -> float:
@@ -82,7 +80,7 @@ def idle_growth(cluster: Cluster) -> float:
 
 
 async def while_watched(cluster: Cluster, is_idle: bool) -> float:
-    ports = [cluster.port + number % len(cluster.members) for number in range(WATCHERS)]
+    ports = [cluster.port + number % len(cluster.replicas) for number in range(WATCHERS)]
     tasks = [asyncio.create_task(watch(port)) for port in ports]
     await asyncio.sleep(0 if is_idle else 3)
     result = await asyncio.to_thread(idle_growth if is_idle else writes, cluster)
@@ -92,8 +90,8 @@ async def while_watched(cluster: Cluster, is_idle: bool) -> float:
     return result
 
 
-def compare_writes(binary: Path, port: int) -> None:
-    with running(Namespace(binary=binary, port=port)) as cluster:
+def compare_writes(binary: str, port: int) -> None:
+    with running(binary, port) as cluster:
         cluster.run(f"curl {POLICY} -X PUT -d 1 {cluster.url(STAYING)}/kv/watched")
         rounds = [
             (asyncio.run(while_watched(cluster, is_idle=False)), writes(cluster))
@@ -107,4 +105,4 @@ def compare_writes(binary: Path, port: int) -> None:
 
 if __name__ == "__main__":
     for compare in [compare_audits, compare_writes]:
-        compare(Path(sys.argv[1]).resolve(), int(sys.argv[2]))
+        compare(str(Path(sys.argv[1]).resolve()), int(sys.argv[2]))

@@ -18,12 +18,12 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from cluster import MB, Cluster
 from state import (
-    MB,
     MEASURED,
-    Cluster,
     allocated_bytes,
     executable,
+    fill,
     positive,
     print_ratio,
     print_row,
@@ -64,7 +64,7 @@ def keep_filled_state(cluster: Cluster) -> None:
 def measure(options: argparse.Namespace, edition: int) -> Run:
     options.edition = edition
     with running(options, options.binary, program_options()) as cluster:
-        cluster.fill("orders", options.size)
+        fill(cluster, "orders", options.size)
         keep_filled_state(cluster)
         measured = cluster.replicas[MEASURED]
         began = time.monotonic()
@@ -77,7 +77,7 @@ def measure(options: argparse.Namespace, edition: int) -> Run:
                 used = sum(map(allocated_bytes, measured.files("rehearsal*")))
                 scratch_bytes = max(scratch_bytes, used)
         rate = sum(count.result() for count in counts) / (time.monotonic() - began)
-        log = measured.folder.with_suffix(".log").read_text()
+        log = measured.log.read_text()
         times = [int(ms) / 1000 for ms in re.findall(r"checkpoint was rehearsed\W+ms\W+(\d+)", log)]
         checkpoints = log.count("program at a checkpoint")
         return Run(rate, checkpoints, times, scratch_bytes / MB, measured.state_mb())

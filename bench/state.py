@@ -24,8 +24,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import http.client
-import json
 import os
 import re
 import shlex
@@ -40,9 +38,8 @@ from pathlib import Path
 from statistics import mean
 from typing import Any, Callable, Iterator, NamedTuple
 
-MB = 1_000_000
-OPERATIONS_PORT_OFFSET = 100
-WAIT_SECONDS_MAX = 300
+from cluster import MB, PROGRAMS, Cluster, Replica, call, temporary_cluster
+
 RETIRE_SECONDS_MAX = 10
 # A program's request and its outcome have one entry each.
 ENTRIES_PER_REQUEST = 2
@@ -79,132 +76,16 @@ class Cost(NamedTuple):
     client_pause_seconds: float
 
 
-class Replica:
-    def __init__(self, binary: str, folder: Path, port: int) -> None:
-        self.binary, self.folder, self.port = binary, folder, port
-        self.config = folder / "quorate.toml"
-        self.start()
-
-    def start(self) -> None:
-        command = [self.binary, "start", "--config", str(self.config)]
-        with open(self.folder.with_suffix(".log"), "a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def stop(self) -> None:
-        self.process.terminate()
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            self.process.wait(30)
-        self.process.kill()
-        self.process.wait()
-
-    def metric(self, name: str) -> float:
-        _, text = call(self.port + OPERATIONS_PORT_OFFSET, "GET", "/metrics")
-        return find_number(f"quorate_{name}", text)
-
-    def is_ready(self) -> bool:
-        with contextlib.suppress(ConnectionError):
-            return call(self.port + OPERATIONS_PORT_OFFSET, "GET", "/readyz")[0] == 200
-        return False
-
-    def process_file(self, name: str) -> str:
-        return Path(f"/proc/{self.process.pid}/{name}").read_text()
-
-    def io_mb(self, name: str) -> float:
-        return find_number(f"{name}:", self.process_file("io")) / MB
-
-    def memory_mb(self, name: str) -> float:
-        return find_number(f"{name}:", self.process_file("status")) * 1024 / MB
-
-    def processor_seconds(self) -> float:
-        user, system = self.process_file("stat").rpartition(")")[2].split()[11:13]
-        return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
-
-    def files(self, pattern: str) -> list[Path]:
-        return sorted((self.folder / "data").glob(pattern))
-
-    def newest_state(self) -> int:
-        """Returns the entry of the newest hashed state. 0.5.0 has no metrics of checkpoints."""
-        paths = self.files("versions/state-*")
-        return max((int(path.name.split("-")[1]) for path in paths), default=0)
-
-    def state_mb(self) -> float:
-        return sum(path.lstat().st_size for path in self.files("program/work/**/*")) / MB
-
-    def count_states(self) -> int:
-        paths = self.files("versions/kept-*") + self.files("versions/state-*")
-        return len({path.name.split("-")[1] for path in paths})
+def insert(cluster: Cluster, requests: int) -> float:
+    """Returns the longest wait for a response."""
+    path = f"/orders?count={INTERVAL_INSERTS // INTERVAL_REQUESTS}"
+    return max((cluster.write("POST", path) for _ in range(requests)), default=0)
 
 
-class Cluster:
-    def __init__(self, binary: str, work: Path, port: int, program: str) -> None:
-        self.binary, self.work, self.port, self.program = binary, work, port, program
-        self.replicas: dict[int, Replica] = {}
-
-    def run(self, line: str) -> Any:
-        command = [self.binary, "--output", "json", *shlex.split(line)]
-        done = subprocess.run(command, cwd=self.work, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise RuntimeError(f"{line}: {done.stdout}{done.stderr}")
-        return json.loads(done.stdout.partition("\n")[0] or "{}")
-
-    def start(self, number: int) -> None:
-        folder = self.work / f"cluster/r{number}"
-        self.replicas[number] = Replica(self.binary, folder, self.port + number)
-
-    def wait(
-        self, what: str, condition: Callable[[Replica], bool], seconds: int = WAIT_SECONDS_MAX
-    ) -> None:
-        deadline = time.monotonic() + seconds
-        for number, replica in self.replicas.items():
-            while not condition(replica):
-                if replica.process.poll() is not None:
-                    raise RuntimeError(f"r{number} exited before {what}")
-                if time.monotonic() > deadline:
-                    raise TimeoutError(f"r{number} waited {seconds} s for {what}")
-                time.sleep(0.05)
-
-    def wait_until_serving(self) -> None:
-        self.wait("readiness", Replica.is_ready)
-        if self.program:
-            self.wait("its instance", lambda replica: replica.metric("copy_in_step") == 1)
-
-    def restart(self) -> None:
-        self.replicas[MEASURED].stop()
-        self.replicas[MEASURED].start()
-        self.wait_until_serving()
-
-    def write(self, method: str, path: str, body: bytes = b"") -> float:
-        """Returns the seconds until the response."""
-        began = time.monotonic()
-        status, text = call(self.port + PRIMARY, method, path, body)
-        if status >= 300:
-            raise RuntimeError(f"{method} {path}: {status} {text}")
-        return time.monotonic() - began
-
-    def insert(self, requests: int) -> float:
-        """Returns the longest wait for a response."""
-        path = f"/orders?count={INTERVAL_INSERTS // INTERVAL_REQUESTS}"
-        return max((self.write("POST", path) for _ in range(requests)), default=0)
-
-    def fill(self, kind: str, size_mb: int) -> None:
-        count = size_mb * 1000 // ITEM_KB[kind] // FILL_REQUESTS
-        for _ in range(FILL_REQUESTS):
-            self.write("POST", f"/{kind}?count={count}&kb={ITEM_KB[kind]}")
-
-
-def call(port: int, method: str, path: str, body: bytes | None = None) -> tuple[int, str]:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MAX)
-    with contextlib.closing(connection):
-        connection.request(method, path, body)
-        response = connection.getresponse()
-        return response.status, response.read().decode(errors="replace")
-
-
-def find_number(name: str, text: str) -> float:
-    found = re.search(rf"^{name}\s+(\S+)", text, re.MULTILINE)
-    if not found:
-        raise RuntimeError(f"a replica does not report {name}")
-    return float(found[1])
+def fill(cluster: Cluster, kind: str, size_mb: int) -> None:
+    count = size_mb * 1000 // ITEM_KB[kind] // FILL_REQUESTS
+    for _ in range(FILL_REQUESTS):
+        cluster.write("POST", f"/{kind}?count={count}&kb={ITEM_KB[kind]}")
 
 
 def program_options(*arguments: str) -> str:
@@ -216,31 +97,16 @@ def program_options(*arguments: str) -> str:
 def running(
     options: argparse.Namespace, binary: str, program: str = "", count: int = 3, settings: str = ""
 ) -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory(prefix="quorate-state-", dir=options.work) as folder:
-        work = Path(folder).resolve()
-        (work / "app").mkdir()
-        shutil.copy(Path(__file__).parent / "programs/orders.py", work / "app")
-        cluster = Cluster(binary, work, options.port, program)
-        if program:
-            # One request of the fill writes a tenth of the state.
-            program += f" --checkpoint-entries {options.interval} --call-timeout 60000"
-            if binary == options.binary:
-                program += f" --edition {options.edition}"
-        try:
-            cluster.run(f"init --dir cluster --port {options.port} {program}")
-            for number in range(count):
-                with open(work / f"cluster/r{number}/quorate.toml", "a") as config:
-                    config.write(settings)
-                cluster.start(number)
-            cluster.wait_until_serving()
-            yield cluster
-        except (RuntimeError, OSError, http.client.HTTPException) as error:
-            for log in sorted(work.glob("cluster/*.log")):
-                print(log.name, *log.read_text().splitlines()[-8:], sep="\n  ", file=sys.stderr)
-            sys.exit(f"state.sh: {error}")
-        finally:
-            with ThreadPoolExecutor() as pool:
-                list(pool.map(Replica.stop, cluster.replicas.values()))
+    rules = ""
+    if program:
+        # One request of the fill writes a tenth of the state.
+        rules = f"--checkpoint-entries {options.interval} --call-timeout 60000"
+        if binary == options.binary:
+            rules += f" --edition {options.edition}"
+    files = [PROGRAMS / "orders.py"]
+    with temporary_cluster(binary, options.port, program, files, options.work) as cluster:
+        cluster.create(rules, count, settings)
+        yield cluster
 
 
 def print_row(*cells: str) -> None:
@@ -260,10 +126,10 @@ def take_checkpoint(cluster: Cluster) -> Cost:
     entry, calls = measured.newest_state(), measured.metric("copy_calls_total")
     requests = int(cluster.replicas[PRIMARY].metric("entries_total")) // ENTRIES_PER_REQUEST
     remaining = INTERVAL_REQUESTS - requests % INTERVAL_REQUESTS
-    cluster.insert(remaining - 2)
+    insert(cluster, remaining - 2)
     pause_began = measured.processor_seconds()
     # These requests surround the checkpoint.
-    client_pause = cluster.insert(3)
+    client_pause = insert(cluster, 3)
     cluster.wait("the next call", lambda _: measured.metric("copy_calls_total") > calls + remaining)
     pause_ended = measured.processor_seconds()
     cluster.wait("a checkpoint", lambda replica: replica.newest_state() > entry)
@@ -304,7 +170,7 @@ def compare_with_peer(
     if not options.peer:
         return
     with running(options, options.peer, program_options()) as cluster:
-        cluster.fill(kind, max(options.sizes))
+        fill(cluster, kind, max(options.sizes))
         peer = take_checkpoints(cluster, f"{title}, peer", options.peer_warm_up, 2)
     name = f"{title}: processor time of the pause / the peer's"
     print_ratio(name, own.pause_processor_seconds, peer.pause_processor_seconds, "s", goal)
@@ -318,14 +184,14 @@ def measure_restore(cluster: Cluster, title: str, state_mb: float) -> None:
     call(cluster.port + PRIMARY, "POST", "/crash")
     cluster.wait("the crash", lambda replica: replica.metric("copy_failures_total") > 0)
     cluster.wait_until_serving()
-    cluster.insert(1)
+    insert(cluster, 1)
     written = measured.io_mb("wchar") - before
     print_ratio(f"{title}: bytes written per restore / S", written, state_mb, "MB", "0.05")
 
 
 def measure_restart(cluster: Cluster, title: str, state_mb: float) -> None:
     measured = cluster.replicas[MEASURED]
-    cluster.restart()
+    cluster.restart(MEASURED)
     written, replayed = measured.io_mb("wchar"), measured.metric("copy_calls_total")
     print_ratio(f"{title}: bytes written per restart / S", written, state_mb, "MB", "0.05")
     name = f"{title}: requests replayed at a restart / the interval"
@@ -333,15 +199,7 @@ def measure_restart(cluster: Cluster, title: str, state_mb: float) -> None:
 
 
 def measure_new_member(cluster: Cluster, title: str, state_mb: float) -> None:
-    folder, address = f"cluster/r{JOINING}", f"--host 127.0.0.1 --port {cluster.port + JOINING}"
-    cluster.run(f"member new --name new.example/r0 {address} --dir {folder}")
-    proposer, *others = (f"--config cluster/r{number}/quorate.toml" for number in cluster.replicas)
-    proposed = cluster.run(f"propose replace r3 --member {folder}/member.toml {proposer}")
-    for config in others:
-        cluster.run(f"accept {proposed['proposal']} {config}")
-    url = f"http://127.0.0.1:{cluster.port + PRIMARY}"
-    cluster.run(f"join {url} --policy cluster/policy.txt --dir {folder} {cluster.program}")
-    cluster.start(JOINING)
+    cluster.admit(JOINING, "replace r3", PRIMARY)
     cluster.wait_until_serving()
     cluster.wait("a state", lambda replica: replica.newest_state() > 0)
     member = cluster.replicas[JOINING]
@@ -355,7 +213,7 @@ def measure_sqlite(options: argparse.Namespace) -> None:
     for size in options.sizes:
         title = f"SQLite, {size} MB"
         with running(options, options.binary, program_options()) as cluster:
-            cluster.fill("orders", size)
+            fill(cluster, "orders", size)
             cost = take_checkpoints(cluster, title, options.warm_up, options.checkpoints)
             costs[size] = cost
             name = f"{title}: bytes written per checkpoint / S"
@@ -378,7 +236,7 @@ def measure_uploads(options: argparse.Namespace) -> None:
     size = max(options.sizes)
     title = f"{size * 1000 // ITEM_KB['uploads']:,} uploads"
     with running(options, options.binary, program_options()) as cluster:
-        cluster.fill("uploads", size)
+        fill(cluster, "uploads", size)
         cost = take_checkpoints(cluster, title, options.warm_up, options.checkpoints)
         name = f"{title}: bytes written per checkpoint / S"
         print_ratio(name, cost.written_mb, cost.state_mb, "MB", "0.05")
@@ -399,7 +257,7 @@ def measure_differing(options: argparse.Namespace) -> None:
     size = min(options.sizes)
     title = f"differing, {size} MB"
     with running(options, options.binary, program_options("differing")) as cluster:
-        cluster.fill("orders", size)
+        fill(cluster, "orders", size)
         cost = take_checkpoints(cluster, title, 0, 7)
         measured = cluster.replicas[MEASURED]
         if measured.metric("checkpoint_vouched_entry"):
@@ -429,7 +287,7 @@ def measure_kv(options: argparse.Namespace) -> None:
         cluster.wait("a snapshot", lambda replica: not replica.files("snapshots/snapshot.new"))
         measured = cluster.replicas[MEASURED]
         before = measured.memory_mb("VmRSS")
-        cluster.restart()
+        cluster.restart(MEASURED)
         cluster.write("PUT", "/kv/0", value)
         name = f"{title}: peak memory at a restart / memory before it"
         print_ratio(name, measured.memory_mb("VmHWM"), before, "MB", "1.2")
