@@ -68,6 +68,7 @@ pub use running::{Program, SETTLE_FACTOR, output::ProgramOutput};
 pub use sandbox::guard::{GUARD_COMMAND, guarded_command, run_program};
 pub use sandbox::{KernelFeatures, POSTGRES_SOCKETS, port_range};
 pub use system::SystemChanges;
+pub(crate) use versions::image::changes::{Content, Listing, Overlay};
 pub use versions::image::further::{FURTHER_FOLDER, check_ports};
 pub use versions::root::{Image, ImageConfig, RootArchive, RootId};
 pub use versions::{env_file::EnvFile, linked::copy_portably, scripts::DumpScript};

@@ -9,35 +9,51 @@
 //! | module | job |
 //! |---|---|
 //! | `hold` | stores why a replica withholds its vote for a checkpoint |
-//! | `rehearser` | runs one rehearsal at a time, within limits of room and memory |
+//! | `rehearser` | runs one rehearsal at a time, and remembers what the passes have covered |
+//! | `parts` | prepares one beside the replica's instance, within limits of room and memory |
 //! | `scratch` | runs its sealed instances |
-//! | `script` | decides which instances start, and judges them |
+//! | `changes` | finds the files that they change |
+//! | `script` | decides which instances start |
+//! | `judge` | judges what the probes show after the switch |
+//! | `unsaved` | finds writes that leave no trace |
+//! | `refusals` | finds locks that a restart lifts |
 //! | `expecting` | finds out what the probes show before the switch |
 //! | `observer` | sends the probes, and logs in again |
-//! | `stage` | says what both need of a program |
+//! | `stage` | says what all those need of a program |
 //! | `verdict` | puts the result into words |
+//! | `survey` | finds the kinds of calls that no pass has covered |
+//! | `kinds` | says what a kind is, and holds the covered ones |
+//! | `repeats` | chooses the requests that are sent with and without a restart |
 //! | `comparison`, `runs` | compare answers, of probes and of the doctor's runs |
 //! | `logins` | finds the requests that issued a probe's credentials |
 //! | `probes` | chooses the requests that ask for data |
 //! | `marks` | finds the words that clients wrote |
 //! | `credentials`, `routes`, `values`, `words` | take requests and responses apart |
 
+mod changes;
 mod comparison;
 mod credentials;
 mod expecting;
 mod hold;
+mod judge;
+mod kinds;
 mod logins;
 mod marks;
 mod observer;
+mod parts;
 mod probes;
+mod refusals;
 mod rehearser;
+mod repeats;
 mod routes;
 mod runs;
 mod scratch;
 mod script;
 mod stage;
+mod survey;
 #[cfg(test)]
 mod tests;
+mod unsaved;
 mod values;
 mod verdict;
 mod words;
@@ -45,7 +61,8 @@ mod words;
 pub use comparison::is_denial;
 pub use hold::{Doubt, Hold};
 pub use marks::is_write;
-pub use rehearser::{RehearsalParts, Rehearser};
+pub use parts::RehearsalParts;
+pub use rehearser::Rehearser;
 pub use routes::DiscardedRoutes;
 pub use runs::ShownData;
 pub use scratch::NO_ROOM;

@@ -332,11 +332,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          zstd, and may expand to 16 GiB and 500,000 entries. No entry may have `..` in its path. \
          All members need the same image ID, in any of these forms.";
     "program-writes-outside-volumes":
-        "Only an image's volumes are kept. Requests have changed files elsewhere, which the next \
-         restart, checkpoint or deployment discards. If they are data, export it through the \
-         service, deploy the image with --volume PATH, and import it again. A volume keeps its \
-         files when the image changes, so it should hold no code. The operations listener and the \
-         log name the folder. /tmp, /run, /var/log and caches cause no warning.";
+        "Only an image's volumes are kept, and requests have changed files elsewhere. A rehearsal \
+         then stops each switch that would lose them, unless they are a cache. If they are \
+         data, export it through the service, deploy the image with --volume /PATH --discard PATH, \
+         and import it again. A volume keeps its files when the image changes, so it should hold \
+         no code. The operations listener and the log name the folder. /tmp, /run, logs and \
+         folders named `cache` or `sessions` cause no warning.";
     "program-env-file":
         "The file of --env-file cannot be used, and the message names the line. Each line is \
          NAME=VALUE, which may follow `export`. Quotes around a value are removed, and ` #` begins \
@@ -414,7 +415,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          data. That request then lacked what clients wrote, or its user could not log in again. \
          The program may keep that in memory, or the new version may look elsewhere. \
          --discard ROUTE gives up the data of a route, and --discard / skips the rehearsal. \
-         If the message names files, the new version would not see them. \
+         If the message names files, the new version would not see them. Give those outside an \
+         image's volumes up without the first slash, as in --discard srv/uploads. \
          An image sees only its volumes, and the volume /data is the folder `data` of the \
          program's working folder. So before a program moves to an image, deploy one version whose \
          command moves its data there, as in `--run '[ -d data ] || { mkdir data; mv shop.db* \

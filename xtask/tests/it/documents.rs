@@ -116,7 +116,7 @@ fn a_page_is_recognised_in_a_sentence_and_in_a_relative_path() {
 }
 
 /// The directories whose files the documents name by their path.
-const TOP_DIRS: [&str; 6] = ["crates/", "docs/", "examples/", "bench/", "xtask/", ".ci/"];
+const TOP_DIRS: [&str; 7] = ["crates/", "docs/", "examples/", "bench/", "xtask/", ".ci/", "tests/"];
 
 #[test]
 fn files_that_documents_name_exist() {
@@ -126,7 +126,11 @@ fn files_that_documents_name_exist() {
         // Splitting at backquotes puts the code spans at the odd positions.
         for name in document.text.split('`').skip(1).step_by(2) {
             let is_path = TOP_DIRS.iter().any(|dir| name.starts_with(dir));
-            if !is_path || name.contains([' ', '\n', '*', '<', '{']) {
+            // Each crate has such a folder too.
+            if !is_path
+                || name.starts_with("tests/it/")
+                || name.contains([' ', '\n', '*', '<', '{'])
+            {
                 continue;
             }
             seen += 1;

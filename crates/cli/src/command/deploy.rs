@@ -82,9 +82,9 @@ pub(crate) struct Deploy {
     /// cluster without --image, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
-    /// A file or folder that the new version may drop or no longer see, although it holds data. Or
-    /// a route such as /cart, whose data it may lose; `/` skips the rehearsal. It may be repeated,
-    /// and is not part of the version
+    /// A file or folder that the new version may drop or no longer see, although it holds data.
+    /// Name one outside an image's volumes like srv/uploads. Or a route such as /cart, whose data
+    /// it may lose; `/` skips the rehearsal. It may be repeated, and is not part of the version
     #[arg(long, value_name = "PATH")]
     discard: Vec<String>,
     /// Vote even if this replica lacks a deployed version, or the running one has executed no

@@ -5,6 +5,7 @@ use crate::{Console, Failure};
 use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
 use quorate_host::program::{
     EnvFile, FilesError, Image, ImageRules, Preamble, RootArchive, check_ports,
+    versions::check_files_of_image,
 };
 use std::path::Path;
 
@@ -36,6 +37,8 @@ pub(crate) fn warn_of_variables(file: Option<&EnvFile>, has_image: bool, console
 pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
     match (&spec.image, &spec.root) {
         (Some(ImageSpec { image, rules, .. }), _) => {
+            let check_files = |files| check_files_of_image(files, !spec.further.is_empty());
+            spec.files.as_deref().map_or(Ok(()), check_files).map_err(refusal)?;
             check_images(image, rules, &spec.further).map_err(refusal)
         }
         (None, Some(root)) => root.check_processor().map_err(refusal),

@@ -5,6 +5,7 @@ mod checkpoints;
 mod dumps;
 mod fetching;
 mod further;
+mod holds;
 mod images;
 mod late_programs;
 mod migrations;

@@ -348,7 +348,20 @@ fn an_image_of_the_seventh_release_replays_with_its_volume_and_its_variables() {
     if !machine::require(&Mechanism::DEFAULT) {
         return;
     }
-    let cluster = unpack("image-0.7.0");
+    check_with_replay("image-0.7.0");
+}
+
+/// It has a further image and timers. Its log has a checkpoint, a dump and another checkpoint.
+#[test]
+fn the_images_of_the_eighth_release_replay_with_their_dump_and_their_timers() {
+    let mechanisms = [&Mechanism::DEFAULT[..], &[Mechanism::Settle, Mechanism::Timers]].concat();
+    if machine::require(&mechanisms) {
+        check_with_replay("images-0.8.0");
+    }
+}
+
+fn check_with_replay(name: &str) {
+    let cluster = unpack(name);
     check_cluster(&cluster, &[]);
     let own = "--config cluster/r0/quorate.toml cluster/r0/data";
     let report = cluster.user.line(&format!("audit --output json --policy {POLICY} {own}"));
@@ -374,7 +387,7 @@ fn an_image_of_the_seventh_release_moves_to_edition_4_with_its_data() {
     assert!(user_and_process().starts_with("1000 "));
 
     build_image(user);
-    user.line(&format!("deploy --edition 4 --image image.tar {url}")).exits(0);
+    user.line(&format!("deploy --edition 4 --image image.tar --discard requests {url}")).exits(0);
     assert_eq!(user_and_process(), "0 1");
     assert_eq!(dev.stop(), Some(0));
     check_cluster(&cluster, &[]);

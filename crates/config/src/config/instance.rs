@@ -97,8 +97,9 @@ pub struct InstanceTable {
     /// --checkpoint-entries` overrides it, except with layer 2. There it counts positions in
     /// layer 2's order.
     pub checkpoint_entries: Option<u64>,
-    /// The routes whose data a checkpoint may lose, each with the paths below it. With `/`, the
-    /// replica votes for checkpoints without a [rehearsal](rehearsals.md).
+    /// The routes whose data a checkpoint may lose, each with the paths below it. A path without
+    /// the first slash names a folder outside an image's volumes. With `/`, the replica votes for
+    /// checkpoints without a [rehearsal](rehearsals.md).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub discard: Vec<String>,
     /// Extra paths that the [sandbox](sandbox.md) lets the program read or connect to. Replicas'
@@ -442,10 +443,20 @@ fn check_routes(file: &ConfigFile) -> Result<(), ConfigError> {
         };
         checked.map_err(|reason| invalid("copy.read_routes", route, reason))?;
     }
-    match file.instance.discard.iter().find(|route| !route.starts_with('/')) {
-        Some(route) => Err(invalid("copy.discard", route, "a route begins with a slash")),
+    let names_nothing = |path: &&String| {
+        !path.starts_with('/') && path.trim_end_matches('/').split('/').any(is_no_name)
+    };
+    match file.instance.discard.iter().find(names_nothing) {
+        Some(path) => Err(invalid("copy.discard", path, DISCARD_FORMS)),
         None => Ok(()),
     }
+}
+
+const DISCARD_FORMS: &str =
+    "a route begins with a slash, and a folder of an image does not, as in srv/uploads";
+
+fn is_no_name(segment: &str) -> bool {
+    ["", ".", "..", "*"].contains(&segment)
 }
 
 /// Returns the rules of the first version, apart from its body rules, which it only checks.

@@ -261,8 +261,8 @@ fn settings_with_which_the_replica_cannot_start_are_refused() {
 }
 
 #[test]
-fn a_discarded_route_must_begin_with_a_slash() {
-    for (route, is_valid) in [("/cart", true), ("cart", false)] {
+fn a_discard_names_a_route_or_a_folder() {
+    for (route, is_valid) in [("/cart", true), ("db=var/x/", true), ("", false), ("./x", false)] {
         let mut table = with("copy.discard", vec![route]);
         table.insert("service".to_owned(), "program".into());
         table["copy"].as_table_mut().unwrap().insert("run".to_owned(), "shop".into());

@@ -452,15 +452,31 @@ pub(super) fn is_linked(folder: &Path) -> bool {
         || folder.join(VENV_MARKER).exists()
 }
 
-/// Copies a link. A relative link out of `from` becomes absolute, so that it keeps its target.
+/// Copies a link.
 fn copy_link(from: &Path, path: &Path, copy: &Path) -> io::Result<()> {
-    let target = fs::read_link(path)?;
-    match path.canonicalize() {
-        Ok(resolved) if target.is_relative() && !resolved.starts_with(from) => {
-            symlink(resolved, copy)
-        }
-        _ => symlink(target, copy),
-    }
+    symlink(target_in_copy(from, path)?, copy)
+}
+
+/// A relative link out of `from` becomes absolute, so that it keeps its target.
+fn target_in_copy(from: &Path, link: &Path) -> io::Result<PathBuf> {
+    let target = fs::read_link(link)?;
+    Ok(match link.canonicalize() {
+        Ok(resolved) if target.is_relative() && !resolved.starts_with(from) => resolved,
+        _ => target,
+    })
+}
+
+/// Returns an entry that a copy of the folder would have as an absolute link.
+pub(super) fn find_outward_link(folder: &Path) -> Result<Option<PathBuf>, FilesError> {
+    let from = folder.canonicalize().map_err(FilesError::at(folder))?;
+    let (entries, _bytes) = list_copied(&from, usize::MAX)?;
+    let leads_out = |(name, metadata): &(PathBuf, Metadata)| {
+        let path = from.join(name);
+        metadata.is_dir() && is_linked(&path)
+            || metadata.is_symlink()
+                && target_in_copy(&from, &path).is_ok_and(|it| it.is_absolute())
+    };
+    Ok(entries.into_iter().find(leads_out).map(|(name, _metadata)| name))
 }
 
 /// Returns whether this is Python source. Before edition 4 it keeps its real time, which Python

@@ -175,9 +175,9 @@ fn reachable(port: Option<u16>) -> String {
 fn writes_outside(folder: Option<&str>) -> String {
     let place = folder.map_or("a folder that the log names".to_owned(), |path| format!("{path:?}"));
     format!(
-        "requests write to {place}, outside the image's volumes, and each restart or checkpoint \
-         discards that; if it is data, deploy the image with --volume, although that deployment \
-         still discards these files"
+        "requests write to {place}, outside the image's volumes, and a checkpoint or a deployment \
+         would discard that; if it is data, deploy the image with --volume, although that \
+         deployment still discards these files"
     )
 }
 

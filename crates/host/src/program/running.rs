@@ -23,7 +23,10 @@ use super::{
     port::{ExposedPorts, ProgramPorts},
     rules::{edition::Behaviour, preamble::ResponseRules},
     sandbox::{guard::ProcessRole, stop::Stopped},
-    versions::{ProgramVersions, image::further::remove_others},
+    versions::{
+        ProgramVersions,
+        image::{changes::Overlay, further::remove_others},
+    },
 };
 use crate::agreed::{self, AgreedValues};
 use further::{FurtherImages, is_listening};
@@ -72,6 +75,12 @@ impl ProgramPlan {
             remove_others(&self.home, &rules.further_names(), self.start_time())?;
         }
         Ok(Part::all_of(self, inputs))
+    }
+
+    /// Returns the overlays of its images, once it has started.
+    pub(crate) fn overlays(&self) -> Result<Vec<Overlay>, ProgramError> {
+        let inputs = ProgramVersions::beside(&self.home).prepare_inputs(&self.command)?;
+        Ok(Part::all_of(self, inputs).iter().filter_map(Part::overlay).collect())
     }
 
     fn timeline(&self) -> Option<Timeline> {

@@ -36,6 +36,7 @@ mod untrusted;
 mod unused;
 
 pub use first::{UNKNOWN_FIRST, VersionHashes};
+pub use image::shipped::check_files_of_image;
 pub(super) use inputs::PreparedInputs;
 pub use pieces::{IncomingPiece, OpenPiece};
 pub use root::stored::StoredRoots;
@@ -48,7 +49,6 @@ use super::{
     plan::SystemWatch,
     store_folder::StoreFolder,
 };
-use image::further::FURTHER_FOLDER;
 use linked::LinkedFiles;
 use quorate_proof::sha256;
 use quorate_system::files::{make_folder, rename, write};
@@ -119,18 +119,9 @@ impl ProgramVersions {
         let file = unfinished.join("line");
         let to_error = FilesError::at(unfinished);
         let command = &choose(&copy).map_err(&to_error)?;
-        // They would be mounted at this machine's paths, which differ between members.
-        if Preamble::of(command).image.is_some()
-            && let Some(link) = linked::outward_links(&copy).map_err(&to_error)?.first()
-        {
-            return Err(FilesError::Options(format!(
-                "with --image, --files takes only data, and no links that leave it; remove {link:?}"
-            )));
-        }
-        if !Preamble::of(command).with.is_empty()
-            && copy.join(FURTHER_FOLDER).symlink_metadata().is_ok()
-        {
-            return Err(image::further::folder_is_taken());
+        let rules = Preamble::of(command);
+        if rules.image.is_some() {
+            check_files_of_image(&copy, !rules.with.is_empty())?;
         }
         fs::write(&file, command).map_err(&to_error)?;
         let from = files.unwrap_or(&copy);

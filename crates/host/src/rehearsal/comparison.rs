@@ -5,7 +5,7 @@
 
 use super::{
     marks::{Marks, is_write},
-    probes::Probe,
+    probes::{Derivation, Probe, ProbeSource},
     routes::is_login_path,
     words::Word,
 };
@@ -18,6 +18,9 @@ const FIELD_MARKS_MIN: usize = 3;
 
 pub(super) const TOO_MANY_REQUESTS: u16 = 429;
 pub(super) const UNAVAILABLE: u16 = 503;
+
+/// The statuses with which programs report a lock or a quota.
+pub(super) const LOCKS: [u16; 2] = [423, TOO_MANY_REQUESTS];
 
 /// What a probe got, after one redirect.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -59,7 +62,7 @@ pub(super) fn has_shrunk(first: &[Answer], second: &[Answer]) -> bool {
 }
 
 /// What a probe showed before the switch.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Expectation {
     pub(super) probe: Probe,
     /// That of the second pass, with only the marks that the first had too.
@@ -90,12 +93,12 @@ impl Expectation {
         self.answer.marks.is_subset(&anonymous.marks)
     }
 
-    /// Returns `None` for a probe that shows nothing, or may write.
+    /// Returns `None` for a probe that shows nothing.
     fn of(probe: &Probe, first: &Answer, second: &Answer) -> Option<Self> {
         // A missing resource may be a deleted one.
         let is_about_data = matches!(second.status, ..400 | 404 | 410) || second.is_denied;
         let is_stable = first == second;
-        if !is_about_data || is_write(&probe.request) && !is_stable {
+        if !is_about_data {
             return None;
         }
         let answer = Answer { marks: &first.marks & &second.marks, ..second.clone() };
@@ -128,6 +131,8 @@ pub(super) struct Expectations {
     pub(super) dropped: BTreeSet<usize>,
     /// A probe that was left out because it got no answer, or was told to come back later.
     pub(super) unanswered: Option<Probe>,
+    /// The logged reads that are refused by now, as a link is that works only once.
+    pub(super) refused: Vec<ProbeSource>,
 }
 
 impl Expectations {
@@ -138,7 +143,21 @@ impl Expectations {
         let is_put_off =
             |answer: &Answer| [TOO_MANY_REQUESTS, UNAVAILABLE].contains(&answer.status);
         let unanswered = second.iter().position(is_put_off).map(|at| probes[at].clone());
-        Self { all, dropped, unanswered }
+        let is_refused = |(probe, answer): &(&Probe, &Answer)| {
+            let is_logged = probe.source.derivation == Derivation::Same;
+            let has_4xx = answer.status / 100 == 4 && answer.status != TOO_MANY_REQUESTS;
+            is_logged && !is_write(&probe.request) && (has_4xx || answer.is_denied)
+        };
+        let refused = probes.iter().zip(&second).filter(is_refused).map(|it| it.0.source).collect();
+        Self { all, dropped, unanswered, refused }
+    }
+
+    /// Returns them without the probes that may write, if there are any.
+    pub(super) fn without_writes(&self) -> Option<Self> {
+        let all =
+            Vec::from_iter(self.all.iter().filter(|it| !is_write(&it.probe.request)).cloned());
+        let dropped = (0..all.len()).filter(|position| all[*position].answer.is_denied).collect();
+        (all.len() < self.all.len()).then(|| Self { all, dropped, ..Self::default() })
     }
 
     /// Returns those that count, with their positions.

@@ -1,6 +1,7 @@
 //! Finds the cookies and tokens with which a request proves who sends it.
 
 use super::values::values;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_types::{Exchange, Request, Response};
 use std::collections::BTreeSet;
 
@@ -10,6 +11,9 @@ const TOKEN_NAMES: [&str; 8] =
 
 /// A shorter value would be found in a response by chance.
 const TOKEN_BYTES_MIN: usize = 4;
+
+/// Likewise, for what a value in base64 has between its colons. A user's name is mostly shorter.
+const PART_BYTES_MIN: usize = 16;
 
 /// Each one is searched for in many responses.
 const CREDENTIALS_MAX: usize = 32;
@@ -46,6 +50,7 @@ impl Credential {
             Self::Cookie { .. } => credentials(request).contains(self),
             _ => {
                 request.fields.iter().any(|(_name, header)| header.contains(value))
+                    || credentials(request).contains(self)
                     || values(request).iter().any(|field| field.text.contains(value))
             }
         }
@@ -59,7 +64,25 @@ pub(super) fn credentials(request: &Request) -> BTreeSet<Credential> {
     let headers = request.fields.iter();
     let in_headers = headers.filter_map(|(name, value)| token(name, value.rsplit(' ').next()?));
     let in_fields = values(request).into_iter().filter_map(|field| token(&field.name, &field.text));
-    cookies.chain(in_headers).chain(in_fields).take(CREDENTIALS_MAX).collect()
+    let tokens = in_headers.chain(in_fields).flat_map(with_parts);
+    cookies.chain(tokens).take(CREDENTIALS_MAX).collect()
+}
+
+/// Adds the tokens that one wraps, as the scheme `Basic` wraps `NAME:TOKEN`.
+fn with_parts(credential: Credential) -> Vec<Credential> {
+    let Credential::Token(token) = &credential else { return vec![credential] };
+    let text = unwrap_token(token).unwrap_or_default();
+    let parts = text.split(':').filter(|part| part.len() >= PART_BYTES_MIN);
+    [credential].into_iter().chain(parts.map(|part| Credential::Token(part.to_owned()))).collect()
+}
+
+/// Returns the text that a token has in base64.
+pub(super) fn unwrap_token(token: &str) -> Option<String> {
+    String::from_utf8(STANDARD.decode(token).ok()?).ok()
+}
+
+pub(super) fn wrap_token(text: &str) -> String {
+    STANDARD.encode(text)
 }
 
 /// Returns the credentials that say who sends a request.

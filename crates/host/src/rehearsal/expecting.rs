@@ -10,6 +10,7 @@ use super::{
     routes::route_of,
     stage::{Origin, Replayed, Setback, Stage},
 };
+use std::collections::BTreeMap;
 
 /// How often a replay may differ. The next one goes on after a difference.
 const EXACT_REPLAYS_MAX: usize = 2;
@@ -21,8 +22,10 @@ const DISTURBANCES_MAX: usize = 8;
 enum Disturbance {
     /// The probe at this position got no answer.
     Unanswered(usize, Setback),
-    /// The probes at these positions delete marks.
-    Deleting(Vec<usize>),
+    /// The probes at these positions write, or delete marks.
+    Writing(Vec<usize>),
+    /// A new login has ended another session, or hidden data in another way.
+    Login,
 }
 
 impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
@@ -30,12 +33,12 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
     pub(super) async fn expect(&mut self, mut probes: Vec<Probe>) -> Result<Expectations, String> {
         let mut differences = 0;
         let mut unanswered = None;
+        let mut may_log_in = true;
         let mut reason = String::new();
         for _attempt in 0..=DISTURBANCES_MAX {
             self.replay(&mut differences).await.map_err(Setback::into_reason)?;
-            match self.find_steady_passes(&probes).await {
-                Ok(passes) => {
-                    let mut expected = Expectations::of_passes(&probes, passes);
+            match self.find_expectations(&probes, may_log_in).await {
+                Ok(mut expected) => {
                     expected.unanswered = unanswered.or(expected.unanswered);
                     return Ok(expected);
                 }
@@ -46,9 +49,13 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
                     unanswered.get_or_insert(silent);
                     reason = setback.into_reason();
                 }
-                Err(Disturbance::Deleting(positions)) => {
+                Err(Disturbance::Writing(positions)) => {
                     positions.iter().rev().for_each(|position| _ = probes.remove(*position));
-                    "the probes themselves delete data".clone_into(&mut reason);
+                    "the probes themselves change data".clone_into(&mut reason);
+                }
+                Err(Disturbance::Login) => {
+                    self.early_logins.clear();
+                    may_log_in = false;
                 }
             }
         }
@@ -68,6 +75,30 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
         self.stage.replay(Replayed::All).await
     }
 
+    /// Tokens expire. So a probe that is denied is also sent in a new session, and both count.
+    async fn find_expectations(
+        &mut self,
+        probes: &[Probe],
+        may_log_in: bool,
+    ) -> Result<Expectations, Disturbance> {
+        let passes = self.find_steady_passes(probes).await?;
+        let [_first, before] = &passes;
+        let is_denied = |(_probe, answer): &(&Probe, &Answer)| may_log_in && answer.is_denied;
+        let denied = probes.iter().zip(before).filter(is_denied).map(|(probe, _answer)| probe);
+        let renewed = self.log_in_early(denied.collect()).await.or(Err(Disturbance::Login))?;
+        if self.early_logins.is_empty() {
+            return Ok(Expectations::of_passes(probes, passes));
+        }
+        let all = [probes, &renewed].concat();
+        let later = self.find_steady_passes(&all).await.or(Err(Disturbance::Login))?;
+        let [_first, after] = &later;
+        let has_ended = |(old, new): (&Answer, &Answer)| !old.is_denied && new.is_denied;
+        if has_shrunk(before, after) || before.iter().zip(after).any(has_ended) {
+            return Err(Disturbance::Login);
+        }
+        Ok(Expectations::of_passes(&all, later))
+    }
+
     /// Returns two passes between which no mark has vanished. A message that is shown once costs
     /// only a pass.
     async fn find_steady_passes(
@@ -79,13 +110,34 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
         if has_shrunk(&first, &second) {
             first = std::mem::replace(&mut second, self.pass(probes).await?);
         }
+        let is_unsteady = |at: &usize| is_write(&probes[*at].request) && first[*at] != second[*at];
+        let unsteady = Vec::from_iter((0..probes.len()).filter(is_unsteady));
+        if !unsteady.is_empty() {
+            return Err(Disturbance::Writing(self.find_writing(probes, unsteady).await?));
+        }
         if !has_shrunk(&first, &second) {
             return Ok([first, second]);
         }
         let has_lost =
             |position: &usize| !first[*position].marks.is_subset(&second[*position].marks);
         let witnesses = Vec::from_iter((0..probes.len()).filter(has_lost));
-        Err(Disturbance::Deleting(self.find_deleting(probes, witnesses).await?))
+        Err(Disturbance::Writing(self.find_deleting(probes, witnesses).await?))
+    }
+
+    /// A query may differ only because another probe writes. So it blames those that differ twice in
+    /// a row, if there are any.
+    async fn find_writing(
+        &mut self,
+        probes: &[Probe],
+        unsteady: Vec<usize>,
+    ) -> Result<Vec<usize>, Disturbance> {
+        let mut writing = Vec::new();
+        for position in unsteady.iter().copied() {
+            if self.ask_at(probes, position).await? != self.ask_at(probes, position).await? {
+                writing.push(position);
+            }
+        }
+        Ok(if writing.is_empty() { unsteady } else { writing })
     }
 
     /// Returns the probes after which a witness shows less, in the order of their positions. If
@@ -129,16 +181,19 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
         Ok(!before.marks.is_subset(&self.ask_at(probes, witness).await?.marks))
     }
 
+    /// Reads come last, so that they see what is saved.
     async fn pass(&mut self, probes: &[Probe]) -> Result<Vec<Answer>, Disturbance> {
-        let mut answers = Vec::new();
-        for position in 0..probes.len() {
-            answers.push(self.ask_at(probes, position).await?);
+        let mut positions = Vec::from_iter(0..probes.len());
+        positions.sort_by_key(|position| !is_write(&probes[*position].request));
+        let mut answers = BTreeMap::new();
+        for position in positions {
+            answers.insert(position, self.ask_at(probes, position).await?);
         }
-        Ok(answers)
+        Ok(answers.into_values().collect())
     }
 
     async fn ask_at(&mut self, probes: &[Probe], position: usize) -> Result<Answer, Disturbance> {
-        let answer = self.ask(&probes[position].request).await;
+        let answer = self.ask(probes[position].sent()).await;
         answer.map_err(|setback| Disturbance::Unanswered(position, setback))
     }
 }

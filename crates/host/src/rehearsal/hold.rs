@@ -8,7 +8,7 @@ use super::{
     scratch::NO_ROOM,
     verdict::{Fault, FaultKind, Verdict},
 };
-use crate::{CheckpointKind, program::quote_for_shell};
+use crate::CheckpointKind;
 use quorate_system::files::{ignore_not_found, write};
 use quorate_types::Index;
 use serde::{Deserialize, Serialize};
@@ -142,8 +142,9 @@ impl Hold {
             return format!("the program does not start from its dump: {text}");
         }
         format!(
-            "after a dump, {text}. Deploy a script that saves that, or give it up: set discard = {} \
-             in [copy]",
+            "{}. {}. Or give it up: set discard = {} in [copy]",
+            self.fault.describe_loss("after a dump"),
+            self.fault.remedy().as_deref().unwrap_or("Deploy a script that saves that"),
             serde_json::json!(routes)
         )
     }
@@ -152,13 +153,14 @@ impl Hold {
     #[must_use]
     pub fn reason(&self) -> String {
         let Fault { kind, text, routes, .. } = &self.fault;
-        let listed = serde_json::json!(routes);
-        let options = routes.iter().map(|route| format!(" --discard {}", quote_for_shell(route)));
         match kind {
             FaultKind::LostData => format!(
-                "after a restart, {text}. Make the program save that, or give it up: set discard = \
-                 {listed} in [copy], or run `quorate deploy --again{}`",
-                String::from_iter(options)
+                "{}. {}. Or give it up: set discard = {} in [copy], or run `quorate deploy \
+                 --again{}`",
+                self.fault.describe_loss("after a restart"),
+                self.fault.remedy().as_deref().unwrap_or("Make the program save that"),
+                serde_json::json!(routes),
+                self.fault.discard_options()
             ),
             FaultKind::NotSaved => text.clone(),
             FaultKind::NotStarting => format!("the program does not start from its files: {text}"),
@@ -184,9 +186,12 @@ fn merge(mut earlier: Fault, later: Fault) -> Fault {
     }
     if later.kind == FaultKind::LostData {
         earlier.text = later.text;
+        earlier.sign = later.sign;
         append(&mut earlier.routes, later.routes, ROUTES_MAX);
         append(&mut earlier.evidence.marks, later.evidence.marks, MARKS_MAX);
         append(&mut earlier.evidence.probes, later.evidence.probes, PROBES_MAX);
+        append(&mut earlier.evidence.repeats, later.evidence.repeats, PROBES_MAX);
+        append(&mut earlier.evidence.writes, later.evidence.writes, PROBES_MAX);
     }
     earlier
 }

@@ -4,9 +4,11 @@
 //! access. Only the last is a loss, and only then the logged login fails.
 
 use super::{
-    credentials::{Credential, cookies, credentials, identity, set_cookies, texts_of},
+    credentials::{
+        Credential, cookies, credentials, identity, set_cookies, texts_of, unwrap_token, wrap_token,
+    },
     marks::{has_succeeded, is_write},
-    probes::LoggedCalls,
+    probes::{ENTRIES_MAX, LoggedCalls},
     routes::is_login_path,
     values::values,
 };
@@ -71,6 +73,32 @@ impl Login {
         }
         Some(Self { steps, looks_like_one })
     }
+
+    /// Like [`Self::find`], but also fetches the form whose token a write has.
+    pub(super) fn find_with_form(
+        log: &impl LoggedCalls,
+        entries: Range<u64>,
+        write: &Request,
+    ) -> Option<Self> {
+        let mut login = Self::find(log, entries.clone(), write);
+        let mut wanted = &credentials(write) - &identity(write);
+        for (entry, exchange) in calls_from_newest(log, entries).take(ENTRIES_MAX as usize) {
+            if wanted.is_empty() {
+                break;
+            }
+            let issued = take_issued(&mut wanted, &exchange);
+            if issued.is_empty() || is_write(&exchange.request) {
+                continue;
+            }
+            let Self { steps, .. } =
+                login.get_or_insert(Self { steps: Vec::new(), looks_like_one: false });
+            match steps.binary_search_by_key(&entry, |step| step.entry) {
+                Ok(known) => steps[known].issued.extend(issued),
+                Err(position) => steps.insert(position, LoginStep { entry, exchange, issued }),
+            }
+        }
+        login
+    }
 }
 
 /// Follows a request's credentials back through the log, because some programs replace a cookie
@@ -123,7 +151,7 @@ fn take_issued(wanted: &mut BTreeSet<Credential>, exchange: &Exchange) -> BTreeS
     issued
 }
 
-fn is_login(Exchange { request, response }: &Exchange) -> bool {
+pub(super) fn is_login(Exchange { request, response }: &Exchange) -> bool {
     let is_password = |name: &str| ["pass", "pwd"].iter().any(|part| name.contains(part));
     let has_password =
         || values(request).iter().any(|field| is_password(&field.name.to_ascii_lowercase()));
@@ -190,32 +218,46 @@ impl NewCredentials {
         }
         jar.extend(self.cookies.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         request.fields.retain(|(name, _value)| name != "cookie");
+        let tokens = self.replacements_in(old);
         for (_name, value) in &mut request.fields {
-            *value = self.replace(value);
+            *value = replace(value, &tokens);
         }
         if !jar.is_empty() {
             let pairs = Vec::from_iter(jar.iter().map(|(name, value)| format!("{name}={value}")));
             request.fields.push(("cookie".to_owned(), pairs.join("; ")));
         }
-        request.query = self.replace(&request.query);
+        request.query = replace(&request.query, &tokens);
         if let Ok(body) = str::from_utf8(&old.body) {
-            request.body = self.replace(body).into();
+            request.body = replace(body, &tokens).into();
         }
         request
     }
 
-    fn replace(&self, text: &str) -> String {
-        let encode = |token: &str| utf8_percent_encode(token, FORM_ESCAPES).to_string();
-        let mut text = text.to_owned();
-        for (old, new) in &self.tokens {
-            text = if text.contains(old) {
-                text.replace(old, new)
-            } else {
-                text.replace(&encode(old), &encode(new))
-            };
+    /// Adds new values for the tokens of a request that wrap a replaced one.
+    fn replacements_in(&self, request: &Request) -> BTreeMap<String, String> {
+        let mut tokens = self.tokens.clone();
+        for credential in identity(request) {
+            if let Credential::Token(old) = credential
+                && let Some(text) = unwrap_token(&old)
+            {
+                tokens.entry(old).or_insert_with(|| wrap_token(&replace(&text, &self.tokens)));
+            }
         }
-        text
+        tokens
     }
+}
+
+fn replace(text: &str, tokens: &BTreeMap<String, String>) -> String {
+    let encode = |token: &str| utf8_percent_encode(token, FORM_ESCAPES).to_string();
+    let mut text = text.to_owned();
+    for (old, new) in tokens {
+        text = if text.contains(old) {
+            text.replace(old, new)
+        } else {
+            text.replace(&encode(old), &encode(new))
+        };
+    }
+    text
 }
 
 /// Returns what a new response has where the logged one had a token.
@@ -292,6 +334,31 @@ mod tests {
         let login = find(&log, &request("GET /", &[("cookie", "id=1")], "")).unwrap();
         assert_eq!(entries(&login), [0, 2]);
         assert!(find(&log, &request("GET /", &[("cookie", "id=2")], "")).is_none());
+    }
+
+    #[test]
+    fn a_token_is_replaced_inside_base64() {
+        let header = |token| format!("Basic {}", wrap_token(&format!("alice:{token}")));
+        let [old, new] = ["0123456789abcdef", "fedcba9876543210"];
+        let probe = request("GET /", &[("authorization", &header(old))], "");
+        let echo = Exchange { request: probe.clone().into(), response: answer(200, "", old) };
+        let log = vec![logged("POST /login", ("", ""), answer(200, "", old)), echo];
+        let login = find(&log, &probe).unwrap();
+        assert_eq!(entries(&login), [0]);
+        let mut credentials = NewCredentials::default();
+        assert!(credentials.learn(&login.steps[0], &answer(200, "", new)));
+        assert_eq!(credentials.apply(&probe).field("authorization"), Some(&*header(new)));
+    }
+
+    #[test]
+    fn a_write_gets_the_new_token_of_its_form() {
+        let form = |token| format!("<input name=\"csrf_token\" value=\"{token}\">");
+        let log = vec![logged("GET /form", ("", ""), answer(200, "", &form("old-one")))];
+        let write = request("POST /form", &[FORM], "csrf_token=old-one");
+        let login = Login::find_with_form(&log, 0..1, &write).unwrap();
+        let mut credentials = NewCredentials::default();
+        assert!(credentials.learn(&login.steps[0], &answer(200, "", &form("new-one"))));
+        assert_eq!(credentials.apply(&write).body, "csrf_token=new-one");
     }
 
     #[test]

@@ -51,6 +51,15 @@ impl Marks {
     }
 }
 
+/// The marks of one exchange.
+#[derive(Debug, Default)]
+pub(super) struct FoundMarks {
+    /// Those of other requests, in its response.
+    pub(super) shown: BTreeSet<Word>,
+    /// Its own, each with the name of its field.
+    pub(super) written: Vec<(Word, String)>,
+}
+
 /// Reads exchanges in the order of the log.
 pub(super) struct MarkSearch {
     answered: WordFilter,
@@ -62,37 +71,38 @@ impl MarkSearch {
         Self { answered: WordFilter::new(), marks: Marks::default() }
     }
 
-    /// Returns whether the response shows a mark of another request.
-    pub(super) fn add(&mut self, entry: Index, exchange: &Exchange) -> bool {
+    pub(super) fn add(&mut self, entry: Index, exchange: &Exchange) -> FoundMarks {
         let Exchange { request, response } = exchange;
         let body = &response.body[..response.body.len().min(LOGGED_BYTES_MAX)];
-        let shows_marks = !self.marks.shown(request, body).is_empty();
+        let mut found = FoundMarks { shown: self.marks.shown(request, body), written: Vec::new() };
         if is_write(request) && has_succeeded(response) {
-            self.add_written(entry, request);
+            found.written = self.add_written(entry, request);
         }
         let body = String::from_utf8_lossy(body);
         let headers = response.fields.iter().map(|(_name, value)| value.as_str());
         for word in headers.chain([&*body]).flat_map(words) {
             self.answered.insert(word);
         }
-        shows_marks
+        found
     }
 
-    fn add_written(&mut self, entry: Index, request: &Request) {
+    fn add_written(&mut self, entry: Index, request: &Request) -> Vec<(Word, String)> {
         let route = route_of(&request.path);
-        let count_max = self.marks.0.len() + PER_REQUEST_MAX;
+        let mut written = Vec::new();
         for value in values(request) {
             let field = Word::of(&format!("{route} {}", value.name));
-            let count_max = count_max.min(self.marks.0.len() + PER_VALUE_MAX);
+            let count_max = PER_REQUEST_MAX.min(written.len() + PER_VALUE_MAX);
             for word in words(&value.text) {
-                if self.marks.0.len() == count_max {
+                if written.len() == count_max {
                     break;
                 }
-                if !self.answered.may_contain(word) {
-                    self.marks.0.entry(word).or_insert(Mark { entry: entry.0, field });
+                if !self.answered.may_contain(word) && !self.marks.0.contains_key(&word) {
+                    self.marks.0.insert(word, Mark { entry: entry.0, field });
+                    written.push((word, value.name.clone()));
                 }
             }
         }
+        written
     }
 }
 
@@ -120,7 +130,7 @@ mod tests {
             exchange("POST /teas", r#"{"name":"sencha"}"#, 400, ""),
             exchange("GET /teas?like=matcha", "", 200, "name: green oolong, sencha, matcha"),
         ]
-        .map(|exchange| search.add(Index(7), &exchange));
+        .map(|exchange| !search.add(Index(7), &exchange).shown.is_empty());
         assert_eq!(shown, [false, false, false, true]);
         assert_eq!(Vec::from_iter(search.marks.0.keys()), [&Word::of("oolong")]);
         for (line, count) in [("GET /teas", 1), ("GET /teas/oolong", 0), ("GET /?q=Oolong", 0)] {

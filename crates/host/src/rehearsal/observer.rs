@@ -4,7 +4,7 @@ use super::{
     comparison::{Answer, Expectation, Expectations, Observation, UNAVAILABLE},
     credentials::{Credential, identity},
     logins::{Login, NewCredentials},
-    marks::Marks,
+    marks::{Marks, is_write},
     probes::{LoggedCalls, Probe, follow, is_allowed},
     routes::DiscardedRoutes,
     stage::{Origin, Replayed, Setback, Stage},
@@ -18,16 +18,20 @@ use std::{
 };
 
 /// All probes have the same seed.
-const PROBE_SEED: Index = Index(0);
+pub(super) const PROBE_SEED: Index = Index(0);
 
 pub(super) struct Observer<'a, S, L> {
     pub(super) stage: &'a mut S,
     pub(super) marks: Marks,
     discarded: &'a DiscardedRoutes,
-    log: &'a L,
-    /// The first entry in which a login is looked for.
-    first: u64,
+    pub(super) log: &'a L,
+    /// The entries in which logins are looked for.
+    pub(super) entries: Range<u64>,
+    /// The logins that were repeated before the switch. Each control gets them too.
+    pub(super) early_logins: Vec<Rc<Login>>,
     logins: BTreeMap<BTreeSet<Credential>, Option<Rc<Login>>>,
+    /// The login and the form that each repeat needs, by its entry.
+    pub(super) forms: BTreeMap<u64, Option<Rc<Login>>>,
 }
 
 impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
@@ -37,7 +41,8 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         marks: Marks,
         discarded: &'a DiscardedRoutes,
     ) -> Self {
-        Self { stage, marks, discarded, log, first: entries.start, logins: BTreeMap::new() }
+        let (early_logins, logins, forms) = Default::default();
+        Self { stage, marks, discarded, log, entries, early_logins, logins, forms }
     }
 
     /// Sends a probe, and follows one redirect.
@@ -57,7 +62,35 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
     /// Starts a *control*: an instance that has all data, because it has had no restart.
     pub(super) async fn start_control(&mut self) -> Result<(), Setback> {
         self.stage.start(Origin::LastState).await?;
-        self.stage.replay(Replayed::All).await
+        self.stage.replay(Replayed::All).await?;
+        for login in self.early_logins.clone() {
+            self.repeat_early(&login).await?;
+        }
+        Ok(())
+    }
+
+    /// Logs in again for probes whose sessions have ended before the switch. Returns them as they
+    /// are in the new sessions.
+    pub(super) async fn log_in_early(
+        &mut self,
+        denied: Vec<&Probe>,
+    ) -> Result<Vec<Probe>, Setback> {
+        let mut by_login = BTreeMap::<Index, (Rc<Login>, Vec<&Probe>)>::new();
+        for probe in denied {
+            if let Some(login) = self.login_of(probe).filter(|login| login.looks_like_one) {
+                by_login.entry(last_entry(&login)).or_insert((login, Vec::new())).1.push(probe);
+            }
+        }
+        let mut renewed = Vec::new();
+        for (login, probes) in by_login.into_values() {
+            self.early_logins.push(Rc::clone(&login));
+            let Some(credentials) = self.repeat_early(&login).await? else { continue };
+            for probe in probes {
+                let request = credentials.apply(&probe.request).into();
+                renewed.push(Probe { renewed: Some(request), ..probe.clone() });
+            }
+        }
+        Ok(renewed)
     }
 
     /// Starts an instance, and looks what it shows.
@@ -75,17 +108,20 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         expected: &Expectations,
     ) -> Result<Observation, Setback> {
         let mut seen = Observation::default();
-        for _pass in 0..2 {
-            seen.answers.clear();
-            for Expectation { probe, .. } in &expected.all {
-                let mut answer = self.ask(&probe.request).await?;
-                while answer.status == UNAVAILABLE && self.stage.wait_for_start().await {
-                    answer = self.ask(&probe.request).await?;
-                }
-                seen.marks.extend(&answer.marks);
-                seen.answers.push(answer);
+        // Reads come first, because a `POST` may write although it always gets the same response.
+        let mut probes = Vec::from_iter(expected.all.iter().map(|it| it.probe.sent()).enumerate());
+        probes.sort_by_key(|(_position, probe)| is_write(probe));
+        let (reads, writes) = probes.split_at(probes.partition_point(|it| !is_write(it.1)));
+        let mut answers = BTreeMap::new();
+        for (position, probe) in [reads, reads, writes, writes].into_iter().flatten() {
+            let mut answer = self.ask(probe).await?;
+            while answer.status == UNAVAILABLE && self.stage.wait_for_start().await {
+                answer = self.ask(probe).await?;
             }
+            seen.marks.extend(&answer.marks);
+            answers.insert(position, answer);
         }
+        seen.answers = answers.into_values().collect();
         seen.unavailable = seen.answers.iter().position(|answer| answer.status == UNAVAILABLE);
         self.log_in_again(expected, &mut seen).await?;
         Ok(seen)
@@ -195,22 +231,36 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
     }
 
     fn login_of(&mut self, probe: &Probe) -> Option<Rc<Login>> {
-        let find = || Login::find(self.log, self.first..probe.source.entry, &probe.request);
+        let find = || Login::find(self.log, self.entries.start..probe.source.entry, &probe.request);
         self.logins.entry(identity(&probe.request)).or_insert_with(|| find().map(Rc::new)).clone()
     }
 
     /// Returns `None` if the login fails. It may work although a step before it fails, such as the
     /// registration that issued an older cookie.
-    async fn repeat(
+    pub(super) async fn repeat(
+        &mut self,
+        login: &Login,
+        credentials: NewCredentials,
+    ) -> Result<Option<NewCredentials>, Setback> {
+        // With the probes' seed, all sessions would get the same id.
+        self.repeat_with_seeds(login, credentials, Index::next).await
+    }
+
+    /// A login after the switch must not get the id of this session.
+    async fn repeat_early(&mut self, login: &Login) -> Result<Option<NewCredentials>, Setback> {
+        self.repeat_with_seeds(login, NewCredentials::default(), |entry| Index(!entry.0)).await
+    }
+
+    async fn repeat_with_seeds(
         &mut self,
         login: &Login,
         mut credentials: NewCredentials,
+        seed_of: fn(Index) -> Index,
     ) -> Result<Option<NewCredentials>, Setback> {
         let mut has_worked = false;
         for step in &login.steps {
             let request = credentials.apply(&step.exchange.request);
-            // With the probes' seed, all sessions would get the same id.
-            let response = self.stage.ask(request.into(), step.entry.next()).await?;
+            let response = self.stage.ask(request.into(), seed_of(step.entry)).await?;
             has_worked = credentials.learn(step, &response);
         }
         Ok(has_worked.then_some(credentials))

@@ -9,7 +9,7 @@ use super::{
 use quorate_types::{Exchange, Index, Request};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     hash::{DefaultHasher, Hash, Hasher as _},
     ops::Range,
     sync::Arc,
@@ -36,7 +36,9 @@ pub(super) trait LoggedCalls {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Derivation {
-    /// It is the logged request.
+    /// It is the logged request, even with its conditions.
+    Exact,
+    /// It is the logged request. A read loses its conditions.
     Same,
     /// It reads the path of a write, because unordered reads are not logged.
     Path,
@@ -54,6 +56,8 @@ pub(super) struct ProbeSource {
 pub(super) struct Probe {
     pub(super) source: ProbeSource,
     pub(super) request: Arc<Request>,
+    /// The request in a session that began just before the switch, if its own had ended.
+    pub(super) renewed: Option<Arc<Request>>,
 }
 
 impl Probe {
@@ -62,14 +66,23 @@ impl Probe {
         format!("{} {}", self.request.method, self.request.path.escape_debug())
     }
 
-    fn derive(source: ProbeSource, Exchange { request, response }: &Exchange) -> Option<Self> {
+    /// Returns what is sent first.
+    pub(super) fn sent(&self) -> &Arc<Request> {
+        self.renewed.as_ref().unwrap_or(&self.request)
+    }
+
+    pub(super) fn derive(
+        source: ProbeSource,
+        Exchange { request, response }: &Exchange,
+    ) -> Option<Self> {
         let request = match source.derivation {
+            Derivation::Exact => Request::clone(request),
             Derivation::Same if is_write(request) => Request::clone(request),
             Derivation::Same => as_read(request),
             Derivation::Path => Request { query: "?".to_owned(), ..as_read(request) },
             Derivation::Location => follow(request, response.field("location")?)?,
         };
-        Some(Self { source, request: request.into() })
+        Some(Self { source, request: request.into(), renewed: None })
     }
 }
 
@@ -98,11 +111,17 @@ pub(super) fn follow(request: &Request, location: &str) -> Option<Request> {
     Some(Request { path, query: format!("?{query}"), ..as_read(request) })
 }
 
-/// The marks and the probes with which a loss was found.
+/// The marks and the requests with which a loss was found, or can be.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Evidence {
     pub(super) marks: Vec<(Word, Mark)>,
     pub(super) probes: Vec<ProbeSource>,
+    /// The requests that are sent with and without the restart.
+    #[serde(default)]
+    pub(super) repeats: Vec<ProbeSource>,
+    /// The entries of writes that have changed no file.
+    #[serde(default)]
+    pub(super) writes: Vec<u64>,
 }
 
 /// What a rehearsal looks for, and with which requests.
@@ -113,18 +132,22 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Reads the newest of these entries. The sample has all of `earlier`, however old that is.
+    /// Reads the newest of these entries. The sample has all of `earlier` and `wanted`, however old
+    /// those are. The probes of `wanted` displace no others.
     pub(super) fn take(
         log: &impl LoggedCalls,
         entries: Range<u64>,
         discarded: &DiscardedRoutes,
-        earlier: &Evidence,
+        [earlier, wanted]: [&Evidence; 2],
     ) -> Self {
+        // What a discarded route has written may go, wherever it is shown.
+        let kept_call =
+            |entry| log.call(Index(entry)).filter(|call| !discarded.covers(&call.request.path));
         let mut search = MarkSearch::new();
         let mut candidates = Candidates::default();
         for entry in entries.start.max(entries.end.saturating_sub(ENTRIES_MAX))..entries.end {
-            let Some(exchange) = log.call(Index(entry)) else { continue };
-            let shows_marks = search.add(Index(entry), &exchange);
+            let Some(exchange) = kept_call(entry) else { continue };
+            let shows_marks = !search.add(Index(entry), &exchange).shown.is_empty();
             for (derivation, cost) in derivations(&exchange, shows_marks) {
                 let probe = Probe::derive(ProbeSource { entry, derivation }, &exchange);
                 if let Some(probe) = probe
@@ -134,13 +157,17 @@ impl Sample {
                 }
             }
         }
-        search.marks.0.extend(earlier.marks.iter().copied());
-        let mut sources = earlier.probes.clone();
-        let chosen = candidates.choose(PROBES_MAX.saturating_sub(sources.len()));
-        sources.extend(chosen.into_iter().filter(|source| !earlier.probes.contains(source)));
-        let derive = |source: ProbeSource| Probe::derive(source, &log.call(Index(source.entry))?);
-        let mut probes = Vec::from_iter(sources.into_iter().filter_map(derive));
-        probes.retain(|probe| is_allowed(&probe.request.path, discarded));
+        let is_discarded = |entry| log.call(Index(entry)).is_some() && kept_call(entry).is_none();
+        let earlier_marks = earlier.marks.iter().filter(|(_word, mark)| !is_discarded(mark.entry));
+        search.marks.0.extend(wanted.marks.iter().chain(earlier_marks).copied());
+        let chosen = candidates.choose(PROBES_MAX.saturating_sub(earlier.probes.len()));
+        let sources = earlier.probes.iter().chain(&chosen).chain(&wanted.probes);
+        let derive = |source: &ProbeSource| Probe::derive(*source, &log.call(Index(source.entry))?);
+        let mut known = HashSet::new();
+        let is_needed = |probe: &Probe| {
+            is_allowed(&probe.request.path, discarded) && known.insert(key_of(&probe.request))
+        };
+        let probes = sources.filter_map(derive).filter(is_needed).collect();
         Self { marks: search.marks, probes }
     }
 }
@@ -152,11 +179,11 @@ pub(super) fn is_allowed(path: &str, discarded: &DiscardedRoutes) -> bool {
 }
 
 /// Returns the probes that an exchange offers, each with a cost. The likeliest to show data cost 0.
-fn derivations(exchange: &Exchange, shows_marks: bool) -> Vec<(Derivation, usize)> {
+pub(super) fn derivations(exchange: &Exchange, shows_marks: bool) -> Vec<(Derivation, usize)> {
     let Exchange { request, response } = exchange;
     let kind = response.field("content-type").unwrap_or_default();
     let is_asset = ["css", "javascript", "font"].iter().any(|part| kind.contains(part));
-    if !has_succeeded(response) || is_asset {
+    if !has_succeeded(response) || is_asset && !is_write(request) {
         Vec::new()
     } else if request.method == "GET" {
         vec![(Derivation::Same, if shows_marks { 0 } else { 6 })]
@@ -187,12 +214,11 @@ const GROUP_COSTS: [usize; 3] = [4, 1, 1];
 struct Candidates(HashMap<u64, Candidate>);
 
 impl Candidates {
-    fn add(&mut self, Probe { source, request }: &Probe, cost: usize) {
-        let Request { method, path, query, body, .. } = &**request;
-        let route = route_of(path);
+    fn add(&mut self, Probe { source, request, .. }: &Probe, cost: usize) {
+        let route = route_of(&request.path);
         let sender = hash(&identity(request));
-        let groups = [hash(&(method, &route)), hash(&parent_of(&route)), sender];
-        let key = hash(&(method, path, query, body, sender));
+        let groups = [hash(&(&request.method, &route)), hash(&parent_of(&route)), sender];
+        let key = key_of(request);
         let cost = self.0.get(&key).map_or(cost, |earlier| earlier.cost.min(cost));
         self.0.insert(key, Candidate { source: *source, cost, groups });
     }
@@ -219,6 +245,12 @@ impl Candidates {
     }
 }
 
+/// Equal probes have equal keys.
+fn key_of(request: &Request) -> u64 {
+    let Request { method, path, query, body, .. } = request;
+    hash(&(method, path, query, body, identity(request)))
+}
+
 fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
@@ -232,7 +264,8 @@ mod tests {
 
     fn probes(log: &Vec<Exchange>, discard: &str, earlier: &Evidence) -> Vec<String> {
         let discarded = DiscardedRoutes::among(&[discard.to_owned()]);
-        let sample = Sample::take(log, 0..log.len() as u64, &discarded, earlier);
+        let sample =
+            Sample::take(log, 0..log.len() as u64, &discarded, [earlier, &Evidence::default()]);
         let line = |probe: &Probe| format!("{} {}", probe.request.method, probe.request.path);
         sample.probes.iter().map(line).collect()
     }
@@ -260,7 +293,7 @@ mod tests {
         let busy = |number| exchange(&format!("GET /teas/{number}"), "", 200, "");
         log.extend((1..ENTRIES_MAX).map(busy));
         let source = ProbeSource { entry: 0, derivation: Derivation::Same };
-        let held = Evidence { marks: Vec::new(), probes: vec![source] };
+        let held = Evidence { probes: vec![source], ..Evidence::default() };
         for (earlier, has_cart) in [(Evidence::default(), false), (held, true)] {
             let probes = probes(&log, "", &earlier);
             assert_eq!(probes.len(), PROBES_MAX);

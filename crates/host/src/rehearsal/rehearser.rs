@@ -1,53 +1,27 @@
-//! Runs one rehearsal at a time, on a thread of its own, and ends it before it harms the replica.
+//! Runs one rehearsal at a time, on a thread of its own, and remembers what the passes have covered.
 
 use super::{
-    probes::{ENTRIES_MAX, LoggedCalls as _},
+    kinds::Covered,
+    parts::RehearsalParts,
     routes::DiscardedRoutes,
-    scratch::{NO_ROOM, Scratch},
-    script::{Change, rehearse},
+    script::Change,
     verdict::{Fault, Verdict},
 };
-use crate::{
-    CallHistory, CallRules, CheckpointKind, InstanceMetrics,
-    program::{
-        Preamble, ProgramPlan,
-        states::{ScratchFiles, StartPoint},
-        versions::ProgramVersions,
-    },
-};
+use crate::CheckpointKind;
 use quorate_ledger::Disk;
-use quorate_proof::Entry;
 use quorate_replica::instance::CallLog as _;
 use quorate_system::locked;
-use quorate_types::{Digest, Index, UnixMillis};
-use std::{fs, pin::pin, sync::Arc, thread, time::Duration};
+use quorate_types::{Digest, Index};
+use std::{sync::Arc, thread};
 use tokio::{
     runtime::Builder,
     sync::{Mutex, Notify, oneshot, watch},
-    time::{sleep, timeout},
+    task::spawn_blocking,
 };
-use tracing::{subscriber, warn};
+use tracing::{info, subscriber};
 
-const BROKEN: &str = "the replica's own instance does not serve";
-const CANCELLED: &str = "it was cancelled";
-const NOT_SEALED: &str = "both versions must have `--agree trace,namespaces`";
-
-/// How often the state of the replica's own instance is read.
-const INSTANCE_PERIOD: Duration = Duration::from_millis(100);
-
-const ROOM_PERIOD: Duration = Duration::from_millis(100);
-
-/// What rehearsals need of their replica.
-pub struct RehearsalParts<D> {
-    /// The log.
-    pub history: CallHistory<D>,
-    /// The rules for calling an instance.
-    pub rules: CallRules,
-    /// The program as it is configured.
-    pub plan: ProgramPlan,
-    /// What the replica's own instance publishes.
-    pub instance: Arc<InstanceMetrics>,
-}
+/// How often a checkpoint is rehearsed again, because a new kind has come up meanwhile.
+const REPETITIONS_MAX: usize = 2;
 
 /// Rehearses a replica's switches. Dropping a call's future ends its rehearsal.
 pub struct Rehearser<D> {
@@ -56,6 +30,8 @@ pub struct Rehearser<D> {
     turn: Arc<Mutex<()>>,
     deployment_waits: Notify,
     is_stopping: watch::Sender<bool>,
+    /// What the checkpoints of one version have covered; `None` before its first pass.
+    covered: std::sync::Mutex<Option<(Digest, Arc<Covered>)>>,
 }
 
 impl<D: Disk> Rehearser<D> {
@@ -68,6 +44,7 @@ impl<D: Disk> Rehearser<D> {
             turn: Arc::default(),
             deployment_waits: Notify::new(),
             is_stopping: watch::Sender::new(false),
+            covered: std::sync::Mutex::default(),
         }
     }
 
@@ -97,7 +74,59 @@ impl<D: Disk> Rehearser<D> {
         tokio::select! {
             biased;
             () = self.deployment_waits.notified() => None,
-            verdict = self.run(None, checkpoint_change(kind, discarded, earlier)) => Some(verdict),
+            verdict = self.cover(checkpoint_change(kind, discarded, earlier)) => Some(verdict),
+        }
+    }
+
+    /// Returns what is new since the last switch, so that a checkpoint must be rehearsed.
+    pub async fn find_new_kind(&self, discarded: &DiscardedRoutes) -> Option<String> {
+        self.find_new_kind_from(discarded, None).await
+    }
+
+    async fn find_new_kind_from(
+        &self,
+        discarded: &DiscardedRoutes,
+        from: Option<Index>,
+    ) -> Option<String> {
+        let Some(covered) = self.covered() else {
+            return Some("all, because no rehearsal of this version has passed".to_owned());
+        };
+        let parts = Arc::clone(&self.parts);
+        let discarded = discarded.clone();
+        let found = spawn_blocking(move || parts.find_new_kind(&discarded, &covered, from)).await;
+        found.unwrap_or_else(|error| Err(error.to_string())).unwrap_or_else(Some)
+    }
+
+    fn covered(&self) -> Option<Arc<Covered>> {
+        let (version, covered) = locked(&self.covered).clone()?;
+        (Some(version) == self.parts.instance.version()).then_some(covered)
+    }
+
+    /// Rehearses a checkpoint, and notes the kinds that it covers.
+    async fn cover(&self, change: Change) -> Verdict {
+        let mut repetitions = 0..REPETITIONS_MAX;
+        loop {
+            let start = self.parts.instance.last_start();
+            let end = self.parts.history.end();
+            let mut covered = self.covered().unwrap_or_default();
+            let verdict =
+                self.run(None, Change { covered: Arc::clone(&covered), ..change.clone() }).await;
+            match (&verdict, start) {
+                (Verdict::Passed(pass), Some((_since, version)))
+                    if pass.covers_evidence && start == self.parts.instance.last_start() =>
+                {
+                    pass.kinds.iter().for_each(|kind| Arc::make_mut(&mut covered).insert(kind));
+                    *locked(&self.covered) = Some((version, covered));
+                }
+                _ => return verdict,
+            }
+            if repetitions.next().is_none() || self.parts.history.end() == end {
+                return verdict;
+            }
+            match self.find_new_kind_from(&change.discarded, Some(end)).await {
+                Some(new) => info!(new, "a rehearsal begins again, for a later kind of request"),
+                None => return verdict,
+            }
         }
     }
 
@@ -122,7 +151,10 @@ impl<D: Disk> Rehearser<D> {
         tokio::select! {
             biased;
             _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
-            verdict = self.run_in_turn(version, change) => return verdict,
+            verdict = self.run_in_turn(version, change) => {
+                locked(&self.covered).take_if(|_covered| matches!(verdict, Verdict::Failed(_)));
+                return verdict;
+            }
         }
         // A replica that stops has no doubt to report.
         std::future::pending().await
@@ -157,144 +189,4 @@ fn checkpoint_change(
 ) -> Change {
     let earlier = earlier.map(|fault| fault.evidence.clone()).unwrap_or_default();
     Change { asks_dump: kind == CheckpointKind::Dump, discarded, earlier, ..Change::default() }
-}
-
-impl<D: Disk> RehearsalParts<D> {
-    fn remove_files(&self) {
-        if let Err(error) = ScratchFiles::remove(&self.plan) {
-            warn!(%error, code = "program-files", "a rehearsal's files may remain");
-        }
-    }
-
-    async fn run(
-        &self,
-        version: Option<Digest>,
-        mut change: Change,
-        cancelled: impl Future<Output = ()>,
-    ) -> Verdict {
-        let mut cancelled = pin!(cancelled);
-        let reached = tokio::select! {
-            reached = self.wait_for_instance() => reached,
-            () = &mut cancelled => return Verdict::Untested(CANCELLED.to_owned()),
-        };
-        let is_broken = reached.is_none();
-        change.obstacle = is_broken.then(|| BROKEN.to_owned());
-        let verdict = match reached.or_else(|| Some((self.last_start()?, self.history.end()))) {
-            Some(entries) => self.run_between(entries, version, change, cancelled).await,
-            None => Err(BROKEN.to_owned()),
-        };
-        match verdict.unwrap_or_else(Verdict::Untested) {
-            // A deployment may be the only way to repair the instance.
-            Verdict::Untested(reason) if is_broken && version.is_some() => Verdict::Exempt(reason),
-            verdict => verdict,
-        }
-    }
-
-    /// Fails with the reason why nothing was tested.
-    async fn run_between(
-        &self,
-        (last, end): (StartPoint, Index),
-        version: Option<Digest>,
-        mut change: Change,
-        cancelled: impl Future<Output = ()>,
-    ) -> Result<Verdict, String> {
-        let end = end.max(last.next);
-        let new = version.unwrap_or(last.version);
-        let versions = ProgramVersions::beside(&self.plan.home);
-        let rules_of = |version| versions.rules_of(&version).ok_or("a version is missing");
-        let rules = [rules_of(last.version)?, rules_of(new)?];
-        if !rules.iter().all(Preamble::can_be_sealed) {
-            return Ok(Verdict::Exempt(NOT_SEALED.to_owned()));
-        }
-        if let Some(reason) = rules.iter().find_map(Preamble::why_not_sealed) {
-            return Err(reason);
-        }
-        change.has_new_variables = rules[0].env_file != rules[1].env_file;
-        let first = last.next.0.min(end.0.saturating_sub(ENTRIES_MAX));
-        let entries = first.max(self.history.reader.pruned_below())..end.0;
-        let mut scratch = self.scratch(last, end, new, &change)?;
-        let kills = count_kills_for_memory();
-        let verdict = tokio::select! {
-            verdict = rehearse(&mut scratch, (&self.history, entries), &change) => Ok(verdict),
-            () = self.wait_for_lack_of_room() => Err(NO_ROOM),
-            () = cancelled => Err(CANCELLED),
-        };
-        scratch.stop().await;
-        match verdict? {
-            Verdict::Failed(_) if !self.instance.disk.has_room_for(0) => Err(NO_ROOM.to_owned()),
-            Verdict::Failed(_) if count_kills_for_memory() != kills => {
-                Err("the machine has run out of memory".to_owned())
-            }
-            verdict => Ok(verdict),
-        }
-    }
-
-    /// Waits until the replica's instance has executed the calls that the log has now. Returns
-    /// where it has started, and up to which entry it has no switch; `None` if it is broken.
-    async fn wait_for_instance(&self) -> Option<(StartPoint, Index)> {
-        let mut published = self.instance.first.state.subscribe();
-        let mut entries = self.history.reader.pruned_below()..self.history.end().0;
-        let last_call = entries.rfind(|entry| self.history.call(Index(*entry)).is_some());
-        while !self.instance.is_broken() {
-            let (start, reach) = published.borrow_and_update().clone();
-            if let Some(start) = start
-                && Some(start.point.version) == self.instance.version()
-                && Some(reach) > last_call
-            {
-                return Some((start.point.clone(), Index(reach).min(self.history.end())));
-            }
-            let _ = timeout(INSTANCE_PERIOD, published.changed()).await;
-        }
-        None
-    }
-
-    /// Returns where the replica's instance has started, if that was with the running version.
-    fn last_start(&self) -> Option<StartPoint> {
-        let point = self.instance.first.state.borrow().0.as_ref()?.point.clone();
-        (Some(point.version) == self.instance.version()).then_some(point)
-    }
-
-    fn scratch<'a>(
-        &'a self,
-        last: StartPoint,
-        end: Index,
-        new: Digest,
-        change: &'a Change,
-    ) -> Result<Scratch<'a, D>, String> {
-        let time = self.time_before(end).ok_or("the log cannot be read")?;
-        Ok(Scratch {
-            history: &self.history,
-            rules: &self.rules,
-            disk: &self.instance.disk,
-            discarded: &change.discarded,
-            entries: last.next.0..end.0,
-            time,
-            old: last.version,
-            new,
-            is_new_version: change.is_new_version,
-            asks_dump: change.asks_dump,
-            files: ScratchFiles::new(&self.plan, last, (end, time))
-                .map_err(|error| error.to_string())?,
-            lessons: locked(&self.instance.first.lessons).clone(),
-            running: None,
-        })
-    }
-
-    fn time_before(&self, end: Index) -> Option<UnixMillis> {
-        let item = self.history.reader.item(Index(end.0.checked_sub(1)?)).ok()??;
-        Entry::parse(&item.entry).ok().map(|entry| entry.time)
-    }
-
-    /// All members rehearse at about the same time, so equal disks would all stop their instances.
-    async fn wait_for_lack_of_room(&self) {
-        while self.instance.disk.has_room_for(0) {
-            sleep(ROOM_PERIOD).await;
-        }
-    }
-}
-
-/// Returns how many processes the kernel has killed for lack of memory.
-fn count_kills_for_memory() -> Option<u64> {
-    let counters = fs::read_to_string("/proc/vmstat").ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("oom_kill "))?.parse().ok()
 }

@@ -35,22 +35,29 @@ pub(super) fn prefix_of(path: &str) -> String {
     if prefix.is_empty() { path.to_owned() } else { prefix }
 }
 
-/// The routes whose data a switch may lose.
+/// The routes whose data a switch may lose, and the folders outside an image's volumes.
 #[derive(Clone, Debug, Default)]
 pub struct DiscardedRoutes(Vec<String>);
 
 impl DiscardedRoutes {
-    /// Takes those of an operator's paths that begin with a slash. The others name files.
+    /// Takes an operator's paths. Those of routes begin with a slash. The others name files, as
+    /// `srv/uploads` and `db=var/lib/x` do.
     #[must_use]
     pub fn among(paths: &[String]) -> Self {
-        let routes = paths.iter().filter(|path| path.starts_with('/'));
-        Self(routes.map(|route| route.trim_end_matches(['*', '/']).to_owned()).collect())
+        let trimmed = |path: &String| {
+            let trimmed = path.trim_end_matches(['*', '/']);
+            if path.starts_with('/') {
+                return Some(trimmed.to_owned());
+            }
+            (!trimmed.is_empty()).then(|| trimmed.replacen("=/", "=", 1))
+        };
+        Self(paths.iter().filter_map(trimmed).collect())
     }
 
-    /// Whether there are none.
+    /// Whether there is no route among them.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        !self.covers_all() && !self.0.iter().any(|path| path.starts_with('/'))
     }
 
     /// Whether they cover every path, so that nothing is rehearsed.
@@ -61,7 +68,7 @@ impl DiscardedRoutes {
 
     pub(super) fn covers(&self, path: &str) -> bool {
         let mut rests = self.0.iter().filter_map(|route| path.strip_prefix(route));
-        rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
+        self.covers_all() || rests.any(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 }
 
@@ -86,5 +93,13 @@ mod tests {
             assert!(!routes.covers_all());
         }
         assert!(DiscardedRoutes::among(&["/".to_owned()]).covers_all());
+    }
+
+    #[test]
+    fn a_discarded_folder_covers_the_files_of_one_image_and_no_route() {
+        let folders = DiscardedRoutes::among(&["srv/", "db=/var/lib", "*", ""].map(str::to_owned));
+        let paths = ["srv/a", "db=var/lib/x", "db=srv/a", "var/lib/x", "/srv/a"];
+        assert_eq!(paths.map(|path| folders.covers(path)), [true, true, false, false, false]);
+        assert!(folders.is_empty());
     }
 }

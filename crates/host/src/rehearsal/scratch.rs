@@ -1,10 +1,11 @@
 //! Runs the sealed instances of a rehearsal.
 
 use super::{
+    changes::{Baseline, InstanceFiles},
     marks::is_write,
     probes::LoggedCalls,
     routes::DiscardedRoutes,
-    stage::{Origin, Replayed, Setback, Side, Stage},
+    stage::{ChangedFiles, Origin, OutsideFile, Replayed, Setback, Side, Stage},
 };
 use crate::{
     CallHistory, CallRules, DiskMargin, PAUSE_MAX, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
@@ -45,12 +46,16 @@ pub(super) struct Scratch<'a, D> {
     /// The entries since the last state, and the time of the last one.
     pub(super) entries: Range<u64>,
     pub(super) time: UnixMillis,
+    /// The time of the repeats.
+    pub(super) later: UnixMillis,
     pub(super) old: Digest,
     pub(super) new: Digest,
     pub(super) is_new_version: bool,
     pub(super) asks_dump: bool,
     pub(super) lessons: ReplayLessons,
     pub(super) running: Option<Running>,
+    /// The folders of the last instance, even after its end.
+    pub(super) folders: Option<InstanceFiles<'a>>,
 }
 
 pub(super) struct Running {
@@ -58,6 +63,22 @@ pub(super) struct Running {
     client: ServiceInstance,
     /// When a replica would give up this start.
     deadline: Instant,
+    /// The time of its probes.
+    time: UnixMillis,
+    /// `None` until it replays a call.
+    baseline: Option<Baseline>,
+}
+
+impl Running {
+    async fn stop_after_saving(self, version: Digest) -> Result<(), Setback> {
+        let Self { mut program, client, time, .. } = self;
+        // A server may wait for its open connections before it exits.
+        drop(client);
+        try_stop(&mut program, version, time).await.map_err(|(stopped, text)| match stopped {
+            Stopped::Lost => doubt("the machine has killed a process"),
+            _ => Setback::Failure(text),
+        })
+    }
 }
 
 fn doubt(reason: impl ToString) -> Setback {
@@ -140,9 +161,9 @@ impl<D: Disk> Stage for Scratch<'_, D> {
             Origin::Empty(side) => self.files.plan_of_empty(self.version(side)),
         };
         let mut plan = self.check_room(plan)?;
-        let start_timeout = plan.start_timeout;
         // The live instance competes with it.
         plan.start_timeout *= 2;
+        let start_timeout = plan.start_timeout;
         let mut program = Program::new(plan);
         let launched = program.launch().await;
         let deadline = Instant::now() + start_timeout;
@@ -150,20 +171,24 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         // The running version has started in time before, so then only the machine is slow.
         let endpoint = started.map_err(|error| blame(&error, self.is_new_version, &program))?;
         let client = ServiceInstance::new(endpoint, self.rules.clone());
-        self.running = Some(Running { program, client, deadline });
+        self.folders = Some(InstanceFiles::of(program.plan(), self.discarded).map_err(doubt)?);
+        self.running = Some(Running { program, client, deadline, time: self.time, baseline: None });
         sleep(self.lessons.wait).await;
         Ok(())
     }
 
     async fn replay(&mut self, replayed: Replayed) -> Result<(), Setback> {
-        let Running { program, client, .. } = self.running.as_mut().ok_or_else(not_running)?;
+        let Running { program, client, baseline, .. } =
+            self.running.as_mut().ok_or_else(not_running)?;
         let lessons = &mut self.lessons;
         for entry in self.entries.clone().map(Index) {
             let item = self.history.item(entry).map_err(doubt)?;
             let Some((call, logged)) = self.history.call_at(entry, &item).map_err(doubt)? else {
                 continue;
             };
-            let is_left_out = replayed == Replayed::Reads && is_write(&call.request);
+            let is_discarded = self.discarded.covers(&call.request.path);
+            let is_left_out =
+                replayed == Replayed::Reads && is_write(&call.request) && !is_discarded;
             if is_left_out || lessons.skipped.contains(&entry) {
                 continue;
             }
@@ -174,10 +199,14 @@ impl<D: Disk> Stage for Scratch<'_, D> {
                 program.replay_in_real_time();
             }
             client.announce(program, &call).await;
+            // The first announcement gives the files of the start their agreed times.
+            if let (None, Some(folders)) = (&baseline, &self.folders) {
+                *baseline = Some(folders.baseline().map_err(doubt)?);
+            }
             let answer = client.call_scaled(&call, REPLAY_TIMEOUT_FACTOR).await;
             let answer = answer.map_err(|error| doubt(format!("at entry {entry}, {error}")))?;
             lessons.pacing.note_answer(&call, Instant::now());
-            if replayed == Replayed::Reads || self.discarded.covers(&call.request.path) {
+            if replayed == Replayed::Reads || is_discarded {
                 continue;
             }
             let Some(difference) =
@@ -195,27 +224,45 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         Ok(())
     }
 
-    async fn save(&mut self) -> Result<(), Setback> {
+    async fn save(&mut self) -> Result<ChangedFiles, Setback> {
         // The probes are calls too, but the real switch would drop these files.
         if !self.has_calls() {
             self.stop().await;
-            return Ok(());
+            return Ok(ChangedFiles::default());
         }
-        let Running { mut program, client, .. } = self.running.take().ok_or_else(not_running)?;
-        // A server may wait for its open connections before it exits.
-        drop(client);
-        match try_stop(&mut program, self.old, self.time).await {
-            Ok(()) => self.files.keep().map_err(doubt),
-            Err((Stopped::Lost, _text)) => Err(doubt("the machine has killed a process")),
-            Err((_stopped, text)) => Err(Setback::Failure(text)),
+        let mut running = self.running.take().ok_or_else(not_running)?;
+        let baseline = running.baseline.take();
+        running.stop_after_saving(self.old).await?;
+        let changed = match baseline.zip(self.folders.as_ref()) {
+            Some((baseline, folders)) => folders.changed_since(&baseline).map_err(doubt)?,
+            None => ChangedFiles::default(),
+        };
+        self.files.keep().map_err(doubt)?;
+        Ok(changed)
+    }
+
+    async fn end(&mut self) {
+        if let Some(running) = self.running.take() {
+            let _ = running.stop_after_saving(self.old).await;
+        }
+    }
+
+    fn keep_missing(&self, files: &mut Vec<OutsideFile>) -> Result<(), Setback> {
+        self.folders.as_ref().ok_or_else(not_running)?.keep_missing(files).map_err(doubt)
+    }
+
+    fn let_time_pass(&mut self) {
+        if let Some(running) = &mut self.running {
+            running.time = self.later;
         }
     }
 
     async fn ask(&mut self, request: Arc<Request>, seed: Index) -> Result<Response, Setback> {
-        let Running { program, client, .. } = self.running.as_mut().ok_or_else(not_running)?;
+        let Running { program, client, time, .. } =
+            self.running.as_mut().ok_or_else(not_running)?;
         let index = Index(self.entries.end);
         let seed = sha256(format!("quorate-rehearsal {seed}").as_bytes());
-        let call = Call { index, time: self.time, seed, request };
+        let call = Call { index, time: *time, seed, request };
         client.announce(program, &call).await;
         let result = client.call_scaled(&call, SLOW_TIMEOUT_FACTOR).await;
         // The program then answers with errors, but this machine may have killed its database.

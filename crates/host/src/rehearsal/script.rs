@@ -1,31 +1,31 @@
-//! The order of a rehearsal's instances, and the rules by which it judges them.
+//! The order of a rehearsal's instances, and the checks that each serves.
 //!
-//! An instance replays the log, gets the probes twice, saves, and starts as the new version.
-//!
-//! | | same version | new version |
-//! |---|---|---|
-//! | marks | lost if any is in no answer | lost if all of one field are, and it has three |
-//! | a stable answer has changed | lost if the last state gives it without the replay | lost if the new version gives it without data, and the old one needed data for its own |
-//!
-//! What the old version loses in a restart too is judged by the left column. Further instances
-//! start only to decide such a case. If one of them fails, the switch is untested, unless the
-//! program itself fails without its data.
+//! An instance replays the log, gets the probes twice, saves, and starts as the new version. Further
+//! instances start only to decide a case. If one of them fails, the switch is untested.
 
 use super::{
-    comparison::{Expectation, Expectations, Observation, TOO_MANY_REQUESTS},
+    comparison::{Expectation, Expectations, Observation, UNAVAILABLE},
+    judge::Judge,
+    kinds::Covered,
+    marks::is_write,
     observer::Observer,
-    probes::{Evidence, LoggedCalls, Sample},
+    probes::{Evidence, LoggedCalls, ProbeSource, Sample, is_allowed},
+    refusals::{Refusals, RepeatPlan},
     routes::DiscardedRoutes,
-    stage::{Origin, Replayed, Setback, Side, Stage},
+    stage::{Origin, OutsideFile, Replayed, Setback, Side, Stage},
+    survey::{Findings, Survey},
+    unsaved::stores_data,
     verdict::{Fault, FaultKind, Pass, Verdict},
+    words::Word,
 };
-use std::ops::Range;
-
-const UNWRITTEN: &str = "answers as if clients had not written to it";
+use quorate_types::{Exchange, Index};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 /// What is rehearsed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Change {
+    /// The first entry after the last switch.
+    pub(super) since: u64,
     pub(super) is_new_version: bool,
     /// Whether a checkpoint is to be a dump. Every deployment is one.
     pub(super) asks_dump: bool,
@@ -34,6 +34,8 @@ pub(super) struct Change {
     pub(super) discarded: DiscardedRoutes,
     /// What an earlier rehearsal has found.
     pub(super) earlier: Evidence,
+    /// The kinds that need no place in the sample.
+    pub(super) covered: Arc<Covered>,
     /// Why the log cannot be replayed, if that is known.
     pub(super) obstacle: Option<String>,
 }
@@ -44,27 +46,27 @@ pub(super) async fn rehearse(
     (log, entries): (&impl LoggedCalls, Range<u64>),
     change: &Change,
 ) -> Verdict {
-    let sample = match change.obstacle {
-        None => Sample::take(log, entries.clone(), &change.discarded, &change.earlier),
-        Some(_) => Sample::default(),
-    };
-    let mut observer = Observer::new(stage, (log, entries), sample.marks, &change.discarded);
-    let expected = match &change.obstacle {
-        None => observer.expect(sample.probes).await,
-        Some(obstacle) => Err(obstacle.clone()),
-    };
-    match expected {
-        Ok(expected) => {
-            let mut script = Script { observer, change, expected };
-            script.switch().await.map_or_else(|verdict| verdict, Verdict::Passed)
-        }
-        Err(reason) if change.is_new_version => check_start(observer.stage, reason).await,
-        Err(reason) => Verdict::Untested(reason),
+    let Change { since, discarded, earlier, covered, .. } = change;
+    if let Some(obstacle) = &change.obstacle {
+        return without_replay(stage, change, obstacle.clone()).await;
     }
+    let mut survey = Survey::read(log, *since..entries.end, discarded, covered);
+    let wanted = survey.choose();
+    let sample = Sample::take(log, entries.clone(), discarded, [earlier, &wanted]);
+    let mut observer = Observer::new(stage, (log, entries), sample.marks, discarded);
+    let expected = match observer.expect(sample.probes).await {
+        Ok(expected) => expected,
+        Err(reason) => return without_replay(observer.stage, change, reason).await,
+    };
+    let mut script = Script { observer, change, expected };
+    script.switch(survey, wanted.repeats).await.map_or_else(|verdict| verdict, Verdict::Passed)
 }
 
 /// Without a replay, the data cannot be checked. A new version must still start.
-async fn check_start(stage: &mut impl Stage, reason: String) -> Verdict {
+async fn without_replay(stage: &mut impl Stage, change: &Change, reason: String) -> Verdict {
+    if !change.is_new_version {
+        return Verdict::Untested(reason);
+    }
     // The new version may need what the old one creates at its start.
     if stage.has_calls()
         && (stage.start(Origin::LastState).await.is_err() || stage.save().await.is_err())
@@ -90,249 +92,154 @@ struct Script<'a, S, L> {
     expected: Expectations,
 }
 
-impl<S: Stage, L: LoggedCalls> Script<'_, S, L> {
-    async fn switch(&mut self) -> Result<Pass, Verdict> {
+impl<'a, S: Stage, L: LoggedCalls> Script<'a, S, L> {
+    /// `new_repeats` are those of the survey's new kinds.
+    async fn switch(
+        &mut self,
+        survey: Survey,
+        new_repeats: Vec<ProbeSource>,
+    ) -> Result<Pass, Verdict> {
         let saved = self.observer.stage.save().await;
-        saved.map_err(|setback| verdict_of(setback, FaultKind::NotSaved))?;
+        let changed = saved.map_err(|setback| verdict_of(setback, FaultKind::NotSaved))?;
         let after = self.observer.observe(Origin::Saved(Side::New), &self.expected).await;
         let after = after.map_err(|setback| verdict_of(setback, FaultKind::NotStarting))?;
+        self.check_outside(changed.outside).await?;
         if let Some(position) = after.unavailable {
-            return Err(self.judge_unavailable(position).await?.into());
+            return Err(self.judge_unavailable(position, &after).await?.into());
         }
-        self.check_access(&after).await?;
-        let mut notes = Vec::new();
-        if self.change.is_new_version {
-            notes.extend(self.check_new_version(&after).await?);
-        } else {
-            self.check_same_version(&after).await?;
-        }
-        let is_unchecked = |position: &&usize| {
-            let before = &self.expected.all[**position].answer;
-            !before.marks.is_subset(&after.marks) || before.is_denied && after.marks.is_empty()
-        };
-        if let count @ 1.. = self.expected.dropped.iter().filter(is_unchecked).count() {
-            notes
-                .push(format!("untested, for lack of a login or a quota: {count} of the requests"));
-        }
+        let notes = self.judge().check(&after).await?;
+
+        let repeats = [survey.repeats.choose(), new_repeats.clone()].concat();
+        let writes = self.writes_among(repeats.iter().map(|repeat| repeat.entry));
+        let mut unsaved = self.writes_among(self.change.earlier.writes.iter().copied());
+        unsaved.extend(writes.iter().filter(|_write| !changed.has_changed));
+        self.observer.check_unsaved(&unsaved, &(&after.marks & &self.expected.marks())).await?;
+        let refusals = self.check_refusals(repeats, !new_repeats.is_empty(), &after).await?;
+
         let requests = self.expected.showing(&after.marks).len();
-        if let (0, Some(probe)) = (requests, &self.expected.unanswered) {
+        if let (0, false, Some(probe)) = (requests, writes.is_empty(), &self.expected.unanswered) {
             let name = probe.name();
             let reason = format!("{name} gives no data, and no other request shows any");
             return Err(Verdict::Untested(reason));
         }
-        Ok(Pass { requests, notes, covers_evidence: self.covers(&self.change.earlier) })
+        let covers_evidence = self.covers(&refusals);
+        let before = self.expected.all.iter().flat_map(|expected| &expected.answer.marks);
+        let mut kinds = survey.covered_by(&Findings {
+            fields_before: self.fields_of(before),
+            fields_after: self.fields_of(&after.marks),
+            refused_again: refusals.refused_again,
+        });
+        kinds.extend(changed.kinds);
+        Ok(Pass { requests, notes, covers_evidence, kinds })
     }
 
-    fn covers(&self, earlier: &Evidence) -> bool {
-        if !earlier.marks.is_empty() {
-            let expected = self.expected.marks();
-            return earlier.marks.iter().any(|(word, _mark)| expected.contains(word));
-        }
-        let is_earlier = |expected: &Expectation| earlier.probes.contains(&expected.probe.source);
-        earlier.probes.is_empty()
-            || self.expected.counted().any(|(_position, expected)| is_earlier(expected))
-    }
-
-    /// Returns `None` if the program fails there, which says nothing about its data.
-    async fn observe(&mut self, origin: Origin) -> Result<Option<Observation>, Verdict> {
-        match self.observer.observe(origin, &self.expected).await {
-            Ok(seen) => Ok(Some(seen)),
-            Err(Setback::Failure(_)) if origin != Origin::LastState => Ok(None),
-            Err(setback) => Err(setback.into()),
+    fn judge(&mut self) -> Judge<'_, 'a, S, L> {
+        Judge {
+            observer: &mut self.observer,
+            expected: &mut self.expected,
+            is_new_version: self.change.is_new_version,
+            has_new_variables: self.change.has_new_variables,
         }
     }
 
-    async fn judge_unavailable(&mut self, position: usize) -> Result<Fault, Verdict> {
-        let mut kind = FaultKind::Unavailable;
-        if self.change.is_new_version
-            && let Some(restarted) = self.observe(Origin::Saved(Side::Old)).await?
-            && restarted.unavailable.is_none()
-        {
-            kind = FaultKind::NotStarting;
+    /// Operators may switch a program that waits to be unlocked, unless other probes show a loss.
+    async fn judge_unavailable(
+        &mut self,
+        position: usize,
+        after: &Observation,
+    ) -> Result<Fault, Verdict> {
+        let fault = self.judge().judge_unavailable(position).await?;
+        if fault.kind == FaultKind::Unavailable {
+            let is_unavailable = |at: &usize| after.answers[*at].status == UNAVAILABLE;
+            self.expected.dropped.extend((0..after.answers.len()).filter(is_unavailable));
+            self.judge().check(after).await?;
         }
-        let fault = Fault::of_probes(&self.expected, &[position], "keeps answering 503");
-        Ok(Fault::of_program(kind, fault.text))
+        Ok(fault)
     }
 
-    /// Fails if users are locked out. Drops the probes that lack access for another reason.
-    async fn check_access(&mut self, after: &Observation) -> Result<(), Verdict> {
-        let mut locked_out = Vec::new();
-        if self.change.has_new_variables {
-            self.expected.dropped.extend(&after.without_login);
-        } else {
-            locked_out.extend(&after.without_login);
+    fn is_allowed(&self, entry: u64, counts: fn(&Exchange) -> bool) -> bool {
+        let is_kept = |it: &Exchange| is_allowed(&it.request.path, &self.change.discarded);
+        self.observer.log.call(Index(entry)).is_some_and(|it| is_kept(&it) && counts(&it))
+    }
+
+    fn writes_among(&self, entries: impl Iterator<Item = u64>) -> BTreeSet<u64> {
+        entries.filter(|entry| self.is_allowed(*entry, stores_data)).collect()
+    }
+
+    fn fields_of<'m>(&self, marks: impl IntoIterator<Item = &'m Word>) -> BTreeSet<Word> {
+        marks.into_iter().map(|word| self.observer.marks.0[word].field).collect()
+    }
+
+    /// A file outside the volumes is a cache if the restarted instance has it again, or if reads
+    /// alone bring it about. Any other is lost.
+    async fn check_outside(&mut self, mut files: Vec<OutsideFile>) -> Result<(), Verdict> {
+        if !files.is_empty() {
+            // A probe may be the very upload.
+            if let Some(reads) = self.expected.without_writes() {
+                self.observer.observe(Origin::Saved(Side::New), &reads).await?;
+            }
+            self.observer.stage.keep_missing(&mut files)?;
         }
-        let is_limited = |position: &usize| after.answers[*position].status == TOO_MANY_REQUESTS;
-        for position in (0..after.answers.len()).filter(is_limited) {
-            self.expected.dropped.insert(position);
-            self.expected.unanswered = Some(self.expected.all[position].probe.clone());
-        }
-        locked_out.extend(self.check_logins(after).await?);
-        if locked_out.is_empty() {
+        if files.is_empty() {
             return Ok(());
         }
-        let what = "refuses a user who had access, and who cannot log in again";
-        Err(Fault::of_probes(&self.expected, &locked_out, what).into())
-    }
-
-    /// A challenge, a registration or a one-time code cannot be repeated even without a switch.
-    /// Drops the probes that need such a login. Returns those that only the switch has denied.
-    async fn check_logins(&mut self, after: &Observation) -> Result<Vec<usize>, Setback> {
-        let matters = |position: &usize| {
-            let before = &self.expected.all[*position].answer;
-            let answer = &after.answers[*position];
-            !self.change.is_new_version
-                || answer.is_denied
-                || !before.marks.is_subset(&answer.marks)
-        };
-        let failed = after.failed_logins.iter().filter(|positions| positions.iter().any(matters));
-        let failed = Vec::from_iter(failed);
-        if !failed.is_empty() {
-            self.observer.start_control().await?;
-        }
-        let mut locked_out = Vec::new();
-        for positions in failed {
-            let reachable = self.observer.find_reachable(&self.expected, positions).await?;
-            for position in positions {
-                if !reachable.contains(position) {
-                    self.expected.dropped.insert(*position);
-                } else if after.answers[*position].is_denied {
-                    locked_out.push(*position);
-                }
-            }
-        }
-        Ok(locked_out)
-    }
-
-    async fn check_same_version(&mut self, after: &Observation) -> Result<(), Verdict> {
-        let missing = self.expected.missing(after);
-        if !missing.is_empty() {
-            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &missing).into());
-        }
-        let reverted = self.find_reverted(after).await?;
-        self.check_none(&reverted)
-    }
-
-    /// Returns a note if a few marks are missing.
-    async fn check_new_version(&mut self, after: &Observation) -> Result<Option<String>, Verdict> {
-        let missing = self.expected.missing(after);
-        let mut lost = self.expected.of_lost_fields(&self.observer.marks, &missing);
-        let mut changed = self.expected.changed(after);
-        let mut without_access = Vec::from_iter(self.expected.dropped.iter().copied());
-        // A page that asks for a login is rarely stable. It is compared only between equal starts.
-        without_access
-            .retain(|position| self.expected.all[*position].answer != after.answers[*position]);
-        let mut restarted = None;
-        if lost.is_empty()
-            && !(missing.is_empty() && changed.is_empty() && without_access.is_empty())
-        {
-            restarted = self.observe(Origin::Saved(Side::Old)).await?;
-            restarted.take_if(|restarted| restarted.unavailable.is_some());
-        }
-        if let Some(restarted) = &restarted {
-            lost = &missing - &restarted.marks;
-        }
-        if !lost.is_empty() {
-            return Err(Fault::of_marks(&self.expected, &self.observer.marks, &lost).into());
-        }
-        let mut reverted = Vec::new();
-        if let Some(restarted) = &restarted {
-            reverted = self.find_reverted(restarted).await?;
-            let mut by_both = reverted.clone();
-            by_both.retain(|position| after.answers[*position] == restarted.answers[*position]);
-            self.check_none(&by_both)?;
-            // Even the page that asks for a login may have become an installer.
-            without_access
-                .retain(|position| after.answers[*position] != restarted.answers[*position]);
-            changed.extend(without_access);
-        }
-        self.keep_given_by(Origin::Empty(Side::New), after, &mut changed).await?;
-        if !changed.is_empty()
-            && let Some(empty) = self.observe(Origin::Empty(Side::Old)).await?
-        {
-            // Only these two starts have the same time and seed.
-            let needs_data = |position: &usize| match &restarted {
-                Some(restarted) if !reverted.contains(position) => {
-                    restarted.answers[*position] != empty.answers[*position]
-                }
-                _ => self.expected.all[*position].answer != empty.answers[*position],
-            };
-            changed.retain(needs_data);
-            let may_need_session = |position: &usize| !reverted.contains(position);
-            let (mut doubtful, mut changed): (Vec<usize>, Vec<usize>) =
-                changed.into_iter().partition(may_need_session);
-            self.drop_given_after_login(Origin::Saved(Side::Old), &empty, &mut doubtful).await?;
-            changed.extend(doubtful);
-            self.check_none(&changed)?;
-        }
-        let note = || Fault::of_marks(&self.expected, &self.observer.marks, &missing).text;
-        Ok((!missing.is_empty()).then(note))
-    }
-
-    /// Returns the probes that the same version answers as its last state does.
-    async fn find_reverted(&mut self, restarted: &Observation) -> Result<Vec<usize>, Verdict> {
-        let mut changed = self.expected.changed(restarted);
-        self.keep_given_by(Origin::LastState, restarted, &mut changed).await?;
-        if changed.is_empty() {
-            return Ok(changed);
-        }
-        // An answer that reads alone bring about comes from a cache, and holds no client's data.
         self.observer.stage.start(Origin::LastState).await?;
         self.observer.stage.replay(Replayed::Reads).await?;
-        let after_reads = self.observer.observe_running(&self.expected).await?;
-        changed.retain(|position| {
-            after_reads.answers[*position] != self.expected.all[*position].answer
-        });
-        self.drop_given_after_login(Origin::LastState, restarted, &mut changed).await?;
-        Ok(changed)
+        for _pass in 0..2 {
+            let probes = self.expected.all.iter().map(|expected| expected.probe.sent());
+            for read in probes.filter(|probe| !is_write(probe)) {
+                self.observer.ask(read).await?;
+            }
+        }
+        self.observer.stage.end().await;
+        self.observer.stage.keep_missing(&mut files)?;
+        let folders = BTreeSet::from_iter(files.into_iter().map(|file| (file.image, file.folder)));
+        if folders.is_empty() { Ok(()) } else { Err(Fault::of_folders(folders).into()) }
     }
 
-    /// An answer in a new session may differ only by that session's token. Drops the positions at
-    /// which an instance with all data answers as `seen` did, once the user logs in there too.
-    async fn drop_given_after_login(
+    /// Besides the repeats, it sends the probes that were refused before the switch.
+    async fn check_refusals(
         &mut self,
-        origin: Origin,
-        seen: &Observation,
-        kept: &mut Vec<usize>,
-    ) -> Result<(), Setback> {
-        let mut renewed = kept.clone();
-        renewed.retain(|position| seen.renewed.contains(position));
-        if renewed.is_empty() {
-            return Ok(());
+        mut sources: Vec<ProbeSource>,
+        has_new_kinds: bool,
+        after: &Observation,
+    ) -> Result<Refusals, Verdict> {
+        let mut earlier = self.change.earlier.repeats.clone();
+        earlier.retain(|repeat| self.is_allowed(repeat.entry, |_exchange| true));
+        sources.extend(earlier.iter().chain(&self.expected.refused));
+        let mut witnesses = Vec::new();
+        for (Expectation { probe, answer, .. }, later) in
+            self.expected.all.iter().zip(&after.answers)
+        {
+            if answer.is_denied && !later.is_denied && later.status < 400 {
+                sources.push(probe.source);
+            } else if !answer.is_denied && answer.status < 400 && !is_write(&probe.request) {
+                witnesses.push(probe);
+            }
         }
-        let started = match origin {
-            Origin::LastState => self.observer.start_control().await,
-            _ => self.observer.stage.start(origin).await,
+        let plan = RepeatPlan {
+            sources,
+            witnesses,
+            needs_control: has_new_kinds || !earlier.is_empty(),
+            is_new_version: self.change.is_new_version,
         };
-        if matches!(started, Err(Setback::Failure(_))) && origin != Origin::LastState {
-            kept.retain(|position| !renewed.contains(position));
-            return Ok(());
-        }
-        started?;
-        let answers = self.observer.ask_in_new_sessions(&self.expected, &renewed).await?;
-        kept.retain(|position| answers.get(position) != Some(&seen.answers[*position]));
-        Ok(())
+        self.observer.check_refusals(plan).await
     }
 
-    /// Keeps the positions at which an instance from this origin answers as `seen` did.
-    async fn keep_given_by(
-        &mut self,
-        origin: Origin,
-        seen: &Observation,
-        kept: &mut Vec<usize>,
-    ) -> Result<(), Verdict> {
-        if !kept.is_empty() {
-            let other = self.observe(origin).await?;
-            let is_given = |at: usize, other: &Observation| other.answers[at] == seen.answers[at];
-            kept.retain(|at| other.as_ref().is_some_and(|other| is_given(*at, other)));
+    /// Whether this rehearsal could have found the earlier fault again.
+    fn covers(&self, refusals: &Refusals) -> bool {
+        let Evidence { marks, probes, repeats, .. } = &self.change.earlier;
+        let is_answered = |repeat: &ProbeSource| {
+            refusals.answered.contains(repeat) || !self.is_allowed(repeat.entry, |_exchange| true)
+        };
+        if !repeats.iter().all(is_answered) {
+            return false;
         }
-        Ok(())
-    }
-
-    fn check_none(&self, unwritten: &[usize]) -> Result<(), Verdict> {
-        if unwritten.is_empty() {
-            return Ok(());
+        if !marks.is_empty() {
+            let expected = self.expected.marks();
+            return marks.iter().any(|(word, _mark)| expected.contains(word));
         }
-        Err(Fault::of_probes(&self.expected, unwritten, UNWRITTEN).into())
+        let is_earlier = |expected: &Expectation| probes.contains(&expected.probe.source);
+        probes.is_empty() || self.expected.counted().any(|(_at, expected)| is_earlier(expected))
     }
 }

@@ -1,8 +1,9 @@
 //! What a rehearsal needs of a program. Tests supply one without processes.
 
-use super::verdict::Verdict;
+use super::{kinds::Kind, verdict::Verdict};
+use crate::program::Content;
 use quorate_types::{Index, Request, Response};
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 /// The versions on both sides of a switch. At a checkpoint they are the same.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -29,7 +30,7 @@ pub(super) enum Replayed {
     Exactly,
     /// All. Only a write that has succeeded must succeed again.
     All,
-    /// Only those that write nothing, with whatever response.
+    /// Only those that write nothing or have a discarded route, with whatever response.
     Reads,
 }
 
@@ -56,6 +57,28 @@ impl From<Setback> for Verdict {
     }
 }
 
+/// A file outside an image's volumes, as an instance has left it.
+#[derive(Clone, Debug)]
+pub(super) struct OutsideFile {
+    /// `db=` for a further image, and otherwise empty.
+    pub(super) image: String,
+    pub(super) path: PathBuf,
+    /// The folder that would keep it, without the first slash.
+    pub(super) folder: String,
+    /// `None` if it cannot be read.
+    pub(super) content: Option<Content>,
+}
+
+/// What the calls and the save have changed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ChangedFiles {
+    /// Whether that is any file, in the state or outside.
+    pub(super) has_changed: bool,
+    pub(super) outside: Vec<OutsideFile>,
+    /// The kinds of those, and of what each start deletes.
+    pub(super) kinds: Vec<Kind>,
+}
+
 /// Runs one instance at a time.
 pub(super) trait Stage {
     /// Whether the program has executed a call since the last state. Otherwise a switch keeps none
@@ -67,7 +90,16 @@ pub(super) trait Stage {
     async fn replay(&mut self, replayed: Replayed) -> Result<(), Setback>;
 
     /// Stops the instance as a replica does for a switch, and keeps its files.
-    async fn save(&mut self) -> Result<(), Setback>;
+    async fn save(&mut self) -> Result<ChangedFiles, Setback>;
+
+    /// Stops it likewise, but keeps nothing, and does not mind how it exits.
+    async fn end(&mut self);
+
+    /// Keeps the files that the last instance lacks, or has with other bytes.
+    fn keep_missing(&self, files: &mut Vec<OutsideFile>) -> Result<(), Setback>;
+
+    /// Gives the running instance its further requests a minute after the present.
+    fn let_time_pass(&mut self);
 
     /// Sends a request at the time of the last entry. Its seed follows from `seed`.
     async fn ask(&mut self, request: Arc<Request>, seed: Index) -> Result<Response, Setback>;

@@ -1,6 +1,9 @@
 //! Rehearses programs that are functions.
 
 mod cases;
+mod coverage;
+mod files;
+mod locks;
 mod program;
 
 use super::probes::LoggedCalls;

@@ -9,7 +9,8 @@ const BODY_BYTES_MAX: usize = 256 << 10;
 
 const NAME_MAX: usize = 64;
 
-/// A value, with the name of its field. Plain text has an empty name.
+/// A value, with the name of its field. Plain text has an empty name, and a number or a truth value
+/// of JSON an empty text.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct NamedValue {
     pub(super) name: String,
@@ -67,7 +68,10 @@ fn add_json(name: &str, json: &Json, values: &mut Vec<NamedValue>) {
                 add_json(&String::from_iter(name.chars().take(NAME_MAX)), member, values);
             }
         }
-        Json::Null | Json::Bool(_) | Json::Number(_) => {}
+        Json::Bool(_) | Json::Number(_) => {
+            values.push(NamedValue { name: name.to_owned(), text: String::new() });
+        }
+        Json::Null => {}
     }
 }
 
@@ -99,7 +103,7 @@ mod tests {
 
     #[test]
     fn json_forms_parts_and_text_give_their_values() {
-        assert_eq!(read(FORM, r#"{"a":{"b":["x",1,"y"]},"c":null}"#), "b=x,b=y");
+        assert_eq!(read(FORM, r#"{"a":{"b":["x",1,"y"]},"c":null}"#), "b=x,b=,b=y");
         assert_eq!(read(FORM, "a=x+y%21&oolong&b="), "a=x y!,=oolong");
         assert_eq!(read("text/plain", "a=b"), "=a=b");
         assert_eq!(read("image/png", "PNG\0tEXt"), "");

@@ -2,11 +2,13 @@
 
 use super::{
     comparison::Expectations,
+    kinds::Kind,
     marks::Marks,
-    probes::Evidence,
+    probes::{Evidence, Probe},
     routes::{parent_of, prefix_of},
     words::Word,
 };
+use crate::program::quote_for_shell;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -42,6 +44,8 @@ pub struct Pass {
     pub notes: Vec<String>,
     /// Whether the probes of an earlier fault were among them.
     pub(super) covers_evidence: bool,
+    /// The kinds that it has covered.
+    pub(super) kinds: Vec<Kind>,
 }
 
 /// The kinds of evidence against a switch.
@@ -58,6 +62,21 @@ pub enum FaultKind {
     Unavailable,
 }
 
+/// What shows that data would be lost. Each sign has its own remedy.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Sign {
+    /// A probe lacks it.
+    #[default]
+    Probe,
+    /// A repeat is no longer refused.
+    Refusal,
+    /// A write has left no trace.
+    Write,
+    /// It lies outside the volumes, in the folders of these images.
+    Files(Vec<(String, String)>),
+}
+
 /// Evidence against a switch.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Fault {
@@ -66,8 +85,10 @@ pub struct Fault {
     /// What happens after the switch. It names paths and entries, but no mark or query. It may
     /// quote the program's output, so only operators get it.
     pub text: String,
-    /// The routes that operators must discard to get past it.
+    /// The routes and folders that operators must discard to get past it.
     pub routes: Vec<String>,
+    #[serde(default)]
+    pub(super) sign: Sign,
     pub(super) evidence: Evidence,
 }
 
@@ -75,21 +96,97 @@ impl Fault {
     /// Creates a fault of the program as a whole.
     #[must_use]
     pub fn of_program(kind: FaultKind, text: String) -> Self {
-        Self { kind, text, routes: vec!["/".to_owned()], evidence: Evidence::default() }
+        let routes = vec!["/".to_owned()];
+        Self { kind, text, routes, sign: Sign::default(), evidence: Evidence::default() }
+    }
+
+    /// Says what is lost `after` a switch, such as "after a restart".
+    #[must_use]
+    pub fn describe_loss(&self, after: &str) -> String {
+        let text = &self.text;
+        match self.sign {
+            Sign::Probe | Sign::Refusal => format!("{after}, {text}"),
+            Sign::Write => format!("{text}, so that may be lost {after}"),
+            Sign::Files(_) => format!("{text}, and that is lost {after}"),
+        }
+    }
+
+    /// Says how to keep the data, unless it takes a program that saves it.
+    #[must_use]
+    pub fn remedy(&self) -> Option<String> {
+        let options = |(image, folder): &(String, String)| {
+            let names = [format!("{image}/{folder}"), format!("{image}{folder}")];
+            let [volume, discard] = names.map(|name| quote_for_shell(&name));
+            format!("--volume {volume} --discard {discard}")
+        };
+        match &self.sign {
+            Sign::Probe => None,
+            Sign::Refusal => Some(
+                "Wait until the lock has expired. Then deploy a version that saves it".to_owned(),
+            ),
+            Sign::Write => Some(
+                "Read that data through the service, so that a rehearsal can check it".to_owned(),
+            ),
+            Sign::Files(folders) => Some(format!(
+                "Read those files out through the service, deploy with `{}`, and write them back. \
+                 If that is no folder, or has code, let the program write to a volume instead",
+                Vec::from_iter(folders.iter().map(options)).join(" ")
+            )),
+        }
+    }
+
+    /// Returns the options with which `quorate deploy` gets past it, each after a space.
+    #[must_use]
+    pub fn discard_options(&self) -> String {
+        self.routes.iter().map(|route| format!(" --discard {}", quote_for_shell(route))).collect()
+    }
+
+    /// Says that these requests do `what`.
+    fn of_requests(probes: &[&Probe], what: &str) -> Self {
+        let named = probes.first().map(|probe| probe.name()).unwrap_or_default();
+        let routes = routes_of(probes.iter().map(|probe| probe.request.path.as_str()));
+        Self { routes, ..Self::of_program(FaultKind::LostData, format!("{named} {what}")) }
+    }
+
+    pub(super) fn of_refusals(repeats: &[Probe]) -> Self {
+        let mut fault = Self::of_requests(&Vec::from_iter(repeats), "is no longer refused");
+        fault.evidence.repeats = repeats.iter().take(PROBES_MAX).map(|it| it.source).collect();
+        Self { sign: Sign::Refusal, ..fault }
+    }
+
+    pub(super) fn of_unsaved(writes: &[Probe]) -> Self {
+        let what = "changes no file, and nothing shows its data";
+        let mut fault = Self::of_requests(&Vec::from_iter(writes), what);
+        fault.evidence.writes = writes.iter().take(PROBES_MAX).map(|it| it.source.entry).collect();
+        Self { sign: Sign::Write, ..fault }
+    }
+
+    /// Takes the prefix of an image, and a folder without its first slash.
+    pub(super) fn of_folders(folders: BTreeSet<(String, String)>) -> Self {
+        let is_inner = |(image, folder): &(String, String)| {
+            let mut outer = folder.match_indices('/').map(|(end, _slash)| &folder[..end]);
+            outer.any(|outer| folders.contains(&(image.clone(), outer.to_owned())))
+        };
+        let outermost = folders.iter().filter(|folder| !is_inner(folder)).take(PROBES_MAX);
+        let folders = Vec::from_iter(outermost.cloned());
+        let name =
+            |(image, folder): &(String, String)| format!("{image}/{}", folder.escape_debug());
+        let names = Vec::from_iter(folders.iter().map(name)).join(", ");
+        let text = format!("requests have changed {names}, outside the volumes");
+        Self {
+            routes: folders.iter().map(|(image, folder)| format!("{image}{folder}")).collect(),
+            sign: Sign::Files(folders),
+            ..Self::of_program(FaultKind::LostData, text)
+        }
     }
 
     /// Says that the probes at these positions do `what`.
     pub(super) fn of_probes(expected: &Expectations, positions: &[usize], what: &str) -> Self {
         let probes =
             Vec::from_iter(positions.iter().map(|position| &expected.all[*position].probe));
-        let named = probes.first().map(|probe| probe.name());
-        let sources = probes.iter().take(PROBES_MAX).map(|probe| probe.source).collect();
-        Self {
-            kind: FaultKind::LostData,
-            text: format!("{} {what}", named.unwrap_or_default()),
-            routes: routes_of(probes.iter().map(|probe| probe.request.path.as_str())),
-            evidence: Evidence { marks: Vec::new(), probes: sources },
-        }
+        let mut fault = Self::of_requests(&probes, what);
+        fault.evidence.probes = probes.iter().take(PROBES_MAX).map(|it| it.source).collect();
+        fault
     }
 
     /// Says that these marks are lost.

@@ -5,6 +5,9 @@
 //! follows f + 1 others, of which one is correct and has evidence. So does a replica whose instance
 //! is broken, because a checkpoint is what repairs it.
 //!
+//! Once rehearsals have taken their share of the time, a checkpoint in which nothing is new gets the
+//! vote without one.
+//!
 //! A dump has its own interval and its own hold, and is always rehearsed. It counts only once a
 //! call follows it, so a quiet replica orders one.
 
@@ -45,6 +48,10 @@ const PROBE_PAUSE: Duration = Duration::from_secs(2);
 /// The same after a deployment, which a call makes permanent, and after a probe that has failed.
 const NEW_PROGRAM_PAUSE: Duration = Duration::from_secs(600);
 const PROBE_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// How long a replica whose budget is spent waits for the others' votes, before it rehearses. The
+/// slowest one is always overtaken, so it covers nothing, and would copy the files every time.
+const WAIT_FOR_OTHERS: Duration = Duration::from_secs(2);
 
 /// How many entries one step reads.
 const ENTRIES_PER_STEP: usize = 10_000;
@@ -249,14 +256,12 @@ impl Voter<'_> {
         let track = round.track(kind);
         if track.is_held() {
             if self.budget(kind).may_retry(Instant::now()) {
-                self.rehearse_and_judge(round, kind).await;
+                self.rehearse_and_judge(round, kind, Duration::ZERO).await;
             }
         } else if !track.is_cleared {
-            if self.discarded.covers_all() {
-                info!("voting for a checkpoint without a rehearsal, as `discard` asks");
-                track.is_cleared = true;
-            } else {
-                self.rehearse_and_judge(round, kind).await;
+            match self.rehearsal_due_in(kind).await {
+                Some(pause) => self.rehearse_and_judge(round, kind, pause).await,
+                None => track.is_cleared = true,
             }
         }
         if round.track(kind).is_cleared {
@@ -264,17 +269,44 @@ impl Voter<'_> {
         }
     }
 
-    /// Rehearses, and notes in the track whether the replica may vote.
-    async fn rehearse_and_judge(&mut self, round: &mut Round, kind: CheckpointKind) {
-        info!(?kind, "a rehearsal begins");
+    /// Returns `None` if a checkpoint without a hold or a doubt needs no rehearsal.
+    async fn rehearsal_due_in(&mut self, kind: CheckpointKind) -> Option<Duration> {
         let began = Instant::now();
-        let verdict = self.rehearse(round, kind).await;
+        if self.discarded.covers_all() {
+            info!("voting for a checkpoint without a rehearsal, as `discard` asks");
+            return None;
+        }
+        if kind == CheckpointKind::Dump || !self.plain_budget.is_spent(began) {
+            return Some(Duration::ZERO);
+        }
+        let new = self.rehearser.find_new_kind(&self.discarded).await;
+        self.plain_budget.charge_unfinished(began.elapsed(), Instant::now());
+        let ms = began.elapsed().as_millis();
+        match &new {
+            Some(new) => info!(ms, new, "a checkpoint has something that no rehearsal has covered"),
+            None => info!(ms, "voting for a checkpoint without a rehearsal, as nothing is new"),
+        }
+        new.map(|_new| WAIT_FOR_OTHERS)
+    }
+
+    /// Rehearses after a pause, and notes in the track whether the replica may vote.
+    async fn rehearse_and_judge(
+        &mut self,
+        round: &mut Round,
+        kind: CheckpointKind,
+        pause: Duration,
+    ) {
+        let began = Instant::now() + pause;
+        let verdict = self.rehearse(round, kind, pause).await;
         let took = began.elapsed();
         let Some(verdict) = verdict else {
             info!(ms = took.as_millis(), "a switch or a deployment has overtaken a rehearsal");
-            return self.budget(kind).charge_unfinished(took, Instant::now());
+            return self.plain_budget.charge_unfinished(took, Instant::now());
         };
         log_verdict(&verdict, kind, took);
+        if kind == CheckpointKind::Dump {
+            self.plain_budget.charge_unfinished(took, Instant::now());
+        }
         let track = round.track(kind);
         let had_hold = track.hold.is_some();
         track.judge(verdict);
@@ -287,7 +319,12 @@ impl Voter<'_> {
     }
 
     /// Returns `None` if a switch or a deployment's rehearsal has made the verdict useless.
-    async fn rehearse(&self, round: &mut Round, kind: CheckpointKind) -> Option<Verdict> {
+    async fn rehearse(
+        &self,
+        round: &mut Round,
+        kind: CheckpointKind,
+        pause: Duration,
+    ) -> Option<Verdict> {
         let earlier = round.track(kind).hold.as_ref().map(|hold| hold.fault.clone());
         let decided = async {
             while !round.tail.is_decided(self.node.config.committee())
@@ -297,7 +334,11 @@ impl Voter<'_> {
                 self.read(&mut round.tail).await;
             }
         };
-        let rehearsal = self.rehearser.checkpoint(kind, self.discarded.clone(), earlier.as_ref());
+        let rehearsal = async {
+            sleep(pause).await;
+            info!(?kind, "a rehearsal begins");
+            self.rehearser.checkpoint(kind, self.discarded.clone(), earlier.as_ref()).await
+        };
         let verdict = tokio::select! {
             verdict = rehearsal => verdict,
             () = decided => None,

@@ -221,7 +221,8 @@ fn print_effects(console: &Console, request: &NewVersion, staged: &StagedVersion
     }
     let is_file =
         |path: &String| !path.starts_with('/') && !Path::new(path).starts_with(FURTHER_FOLDER);
-    if request.discard.iter().any(is_file) {
+    let changes_shipped = request.files.is_some() || removes.count > 0;
+    if changes_shipped && request.discard.iter().any(is_file) {
         console.note(WRITTEN_FILES_STAY);
     }
 }

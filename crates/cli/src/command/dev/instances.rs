@@ -49,7 +49,9 @@ impl ProgramWarnings {
     pub(super) fn print_new(&mut self, rules: &ProgramRules, console: &Console) {
         note_if_untraced(rules.is_traced() || self.was_untraced, console);
         self.was_untraced |= !rules.is_traced();
-        for warning in rules.warnings.iter().filter(|it| self.printed.insert(it.reason.clone())) {
+        // A hold names the free space, which keeps changing.
+        let gist = |reason: &str| reason.rsplit("MiB are free").next().unwrap_or(reason).to_owned();
+        for warning in rules.warnings.iter().filter(|it| self.printed.insert(gist(&it.reason))) {
             console.warning(&warning.code, &warning.reason);
         }
     }

@@ -1,7 +1,10 @@
 //! A container image runs as it was built, and reaches nothing outside.
 
 use super::Fixture;
-use crate::{binary::User, running::gateway};
+use crate::{
+    binary::User,
+    running::{gateway, wait_for},
+};
 use std::fs;
 
 /// Writes `1.tar` and `2.tar` as `docker save` does. Their `/tmp` links to where the folder
@@ -66,4 +69,30 @@ fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() 
     let report = outsider.run(&audit).exits(0).json();
     let first = fixture.status(0).unwrap()["copy"]["rules"]["first_version"].take();
     assert_eq!((&report["re_executed"], &report["first_version"]), (&true.into(), &first));
+}
+
+#[test]
+fn a_file_outside_the_volumes_holds_a_switch_until_it_is_discarded_or_in_a_volume() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    if !fixture.has("trace") || !fixture.has("namespaces") {
+        return;
+    }
+    fixture.user.write("counter.c", include_str!("counter.c"));
+    fixture.user.write("start", START);
+    fixture.user.shell(SAVE);
+    let url = gateway(&fixture.ready, 0);
+    let deploy = |options: &str| fixture.user.line(&format!("deploy {options} {url}"));
+    deploy("--image 1.tar --volume /other --checkpoint-entries 20 --unchecked").exits(0);
+    (0..20).for_each(|_write| drop(fixture.count(0).exits(0)));
+    let reason = fixture.wait_for_hold("requests have changed /srv, outside the volumes");
+    assert!(reason.contains(r#"discard = ["srv"]"#), "{reason}");
+
+    let advice = "--volume /srv --discard srv";
+    let refusal = deploy("--image 2.tar --volume /other").fails(1, "deploy-drops-data").stderr;
+    assert!(refusal.contains(advice), "{refusal}");
+    deploy(&format!("--image 2.tar --volume /other {advice}")).exits(0);
+    let deployed = fixture.checkpoint(0);
+    (0..20).for_each(|_write| drop(fixture.count(0).exits(0)));
+    wait_for("a checkpoint", || fixture.checkpoint(0) > deployed + 1);
+    assert_eq!(fixture.count(1).exits(0).stdout, "221 in 20");
 }

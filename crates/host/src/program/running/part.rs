@@ -28,6 +28,7 @@ use crate::{
             PreparedInputs,
             image::{
                 ImageStart, OutsideWrites,
+                changes::Overlay,
                 further::{self, FurtherStart},
             },
         },
@@ -125,6 +126,11 @@ impl Part {
 
     pub(super) fn is_further(&self) -> bool {
         self.name != DumpRules::OWN
+    }
+
+    /// Returns `None` unless it runs an image.
+    pub(super) fn overlay(&self) -> Option<Overlay> {
+        Some(Overlay::new(&self.plan.home, &self.image.as_ref()?.root, &self.name))
     }
 
     /// Whether the program's folder has a state of this part. A new image has none.
@@ -285,10 +291,7 @@ impl PreparedPart {
             is_script: script.is_some(),
         };
         let (guard, output) = self.start_guard(&ProcessRole::Guard(job, sandbox), port)?;
-        let watch_outside = |image: &ImageStart| {
-            OutsideWrites::new(&plan.home, &image.root, plan.notices.clone())
-                .of_image(&self.part.name)
-        };
+        let watch_outside = |overlay| OutsideWrites::new(overlay, plan.notices.clone());
         Ok(RunningPart {
             command: self.describe(port),
             seen_port: port,
@@ -298,7 +301,7 @@ impl PreparedPart {
             lock: files::lock(&plan.home),
             clock_file,
             timeline: self.timeline.clone(),
-            outside_writes: image.map(watch_outside),
+            outside_writes: self.part.overlay().map(watch_outside),
             _ports: claimed,
             _system_watch: system_watch,
         })

@@ -8,15 +8,19 @@
 //! | this one | derives a start from the image's configuration |
 //! | `further` | does so for an image that runs beside it |
 //! | `asked` | finds the volumes that an image and the options ask for |
+//! | `shipped` | checks the files that come with it |
 //! | `words` | splits `--run` into words |
 //! | `users` | looks up its user |
 //! | `volumes`, `filled` | place the volumes, fill new ones, and record that |
 //! | `outside` | notices data outside the volumes |
+//! | `changes` | lists the files there |
 
 mod asked;
+pub(crate) mod changes;
 mod filled;
 pub(crate) mod further;
 mod outside;
+pub(super) mod shipped;
 #[cfg(test)]
 mod tests;
 mod users;

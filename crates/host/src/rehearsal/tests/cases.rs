@@ -8,7 +8,7 @@ use crate::rehearsal::{
     verdict::{Fault, FaultKind, Pass, Verdict},
 };
 
-const ORDERS: [&str; 4] =
+pub(super) const ORDERS: [&str; 4] =
     ["POST /orders oolong", "POST /orders sencha", "POST /orders matcha", "GET /orders"];
 
 fn list(rows: &mut String, line: &str, body: &str) -> (u16, String) {
@@ -19,25 +19,25 @@ fn list(rows: &mut String, line: &str, body: &str) -> (u16, String) {
     (200, rows.clone())
 }
 
-const IN_FILE: Version = |shop, line, body| list(shop.files.at("orders"), line, body);
-const IN_MEMORY: Version = |shop, line, body| list(shop.memory.at("orders"), line, body);
+pub(super) const IN_FILE: Version = |shop, line, body| list(shop.files.at("orders"), line, body);
+pub(super) const IN_MEMORY: Version = |shop, line, body| list(shop.memory.at("orders"), line, body);
 
 #[track_caller]
-fn fault(verdict: Verdict) -> Fault {
+pub(super) fn fault(verdict: Verdict) -> Fault {
     let Verdict::Failed(fault) = verdict else { panic!("{verdict:?}") };
     fault
 }
 
 #[track_caller]
-fn pass(verdict: Verdict) -> Pass {
+pub(super) fn pass(verdict: Verdict) -> Pass {
     let Verdict::Passed(pass) = verdict else { panic!("{verdict:?}") };
     pass
 }
 
 #[tokio::test]
-async fn rows_in_a_file_pass_with_two_starts_and_rows_in_memory_are_named() {
+async fn rows_in_a_file_pass_with_four_starts_and_rows_in_memory_are_named() {
     let mut fake = Fake::after(IN_FILE, &ORDERS);
-    assert_eq!((pass(fake.checkpoint().await).requests, fake.starts), (1, 2));
+    assert_eq!((pass(fake.checkpoint().await).requests, fake.starts), (1, 4));
     let mut fake = Fake::after(IN_MEMORY, &ORDERS);
     let Fault { text, routes, .. } = fault(fake.checkpoint().await);
     assert_eq!(text, "GET /orders no longer shows what entries 0, 1 and 1 more wrote");
@@ -152,7 +152,35 @@ async fn a_post_that_reads_is_a_probe_and_one_that_deletes_raises_no_alarm() {
     let writes = Vec::from_iter((0..20).map(|number| format!("POST /orders item{number}")));
     for next in ["POST /next", "GET /take", "GET /drop"] {
         let lines = Vec::from_iter(writes.iter().map(String::as_str).chain([next, "GET /orders"]));
-        assert_eq!(pass(Fake::after(queue, &lines).checkpoint().await).requests, 1, "{next}");
+        assert!(pass(Fake::after(queue, &lines).checkpoint().await).requests > 0, "{next}");
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_shows_a_mark_pushes_no_row_off_a_page() {
+    fn paged(shop: &mut Instance, line: &str, body: &str, has_id: bool) -> (u16, String) {
+        let rows = shop.files.at("orders");
+        if line == "GET /orders" {
+            return (200, Vec::from_iter(rows.rsplit(';').take(8)).join(" "));
+        }
+        *rows += &format!(";{body}");
+        (201, format!("{} for alice", if has_id { rows.len() } else { 0 }))
+    }
+    let items = ["alice", "1", "2", "oolong", "sencha", "3", "3", "3", "3", "3"];
+    let writes = items.map(|item| format!("POST /orders {item}"));
+    for count in 6..=items.len() {
+        let lines = writes[..count].iter().map(String::as_str).chain(["GET /orders"]);
+        let lines = Vec::from_iter(lines);
+        pass(
+            Fake::after(|shop, line, body| paged(shop, line, body, true), &lines)
+                .checkpoint()
+                .await,
+        );
+        pass(
+            Fake::after(|shop, line, body| paged(shop, line, body, false), &lines)
+                .checkpoint()
+                .await,
+        );
     }
 }
 
@@ -232,7 +260,7 @@ async fn a_503_is_repeated_while_the_program_may_still_start() {
 }
 
 /// Keeps its sessions in memory, and its users in a file.
-fn members(shop: &mut Instance, line: &str, body: &str) -> (u16, String) {
+pub(super) fn members(shop: &mut Instance, line: &str, body: &str) -> (u16, String) {
     let is_known = shop.files.at("users") == body;
     match line {
         "POST /register" if is_known => return (409, String::new()),
@@ -254,7 +282,8 @@ fn members(shop: &mut Instance, line: &str, body: &str) -> (u16, String) {
     }
 }
 
-const SIGN_UP: [&str; 2] = [r#"POST /register {"pass":"x"}"#, r#"POST /login {"pass":"x"}"#];
+pub(super) const SIGN_UP: [&str; 2] =
+    [r#"POST /register {"pass":"x"}"#, r#"POST /login {"pass":"x"}"#];
 
 #[tokio::test]
 async fn a_lost_session_is_no_loss_but_its_cart_and_its_user_are() {

@@ -1,12 +1,15 @@
 //! A stage whose programs are functions of their files and their memory.
 
 use super::request;
+use crate::program::Content;
 use crate::rehearsal::{
+    kinds::Kind,
     marks::is_write,
     script::{Change, rehearse},
-    stage::{Origin, Replayed, Setback, Side, Stage},
+    stage::{ChangedFiles, Origin, OutsideFile, Replayed, Setback, Side, Stage},
     verdict::Verdict,
 };
+use quorate_proof::sha256;
 use quorate_types::{Exchange, Index, Request, Response};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,12 +21,21 @@ impl Store {
     pub(super) fn at(&mut self, name: &'static str) -> &mut String {
         self.0.entry(name).or_default()
     }
+
+    fn written(&self) -> impl Iterator<Item = (&str, Content)> {
+        let written = self.0.iter().filter(|(_name, text)| !text.is_empty());
+        written.map(|(name, text)| (*name, Content::Entry('f', sha256(text.as_bytes()))))
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Instance {
     pub(super) files: Store,
     pub(super) memory: Store,
+    /// Its files outside the volumes.
+    pub(super) outside: Store,
+    /// Whether a minute has passed since the last entry.
+    pub(super) is_later: bool,
     /// The entry of its start, and that of the current request.
     pub(super) started: usize,
     pub(super) now: usize,
@@ -35,7 +47,7 @@ pub(super) type Version = fn(&mut Instance, &str, &str) -> (u16, String);
 
 pub(super) struct Fake {
     versions: [Version; 2],
-    log: Vec<Exchange>,
+    pub(super) log: Vec<Exchange>,
     running: (Version, Instance),
     saved: Store,
     pub(super) starts: usize,
@@ -129,9 +141,33 @@ impl Stage for Fake {
         Ok(())
     }
 
-    async fn save(&mut self) -> Result<(), Setback> {
-        self.saved = self.running.1.files.clone();
-        self.save.clone()
+    async fn save(&mut self) -> Result<ChangedFiles, Setback> {
+        let Instance { files, outside, .. } = &self.running.1;
+        self.saved = files.clone();
+        let file_of = |(name, content): (&str, Content)| OutsideFile {
+            image: String::new(),
+            path: name.into(),
+            folder: name.rsplit_once('/').unwrap().0.to_owned(),
+            content: Some(content),
+        };
+        self.save.clone().map(|()| ChangedFiles {
+            has_changed: files.written().chain(outside.written()).next().is_some(),
+            outside: outside.written().map(file_of).collect(),
+            kinds: outside.written().map(|(name, _content)| Kind::of_file(name, false)).collect(),
+        })
+    }
+
+    async fn end(&mut self) {}
+
+    fn keep_missing(&self, files: &mut Vec<OutsideFile>) -> Result<(), Setback> {
+        for (name, content) in self.running.1.outside.written() {
+            files.retain(|file| file.path.as_os_str() != name || file.content != Some(content));
+        }
+        Ok(())
+    }
+
+    fn let_time_pass(&mut self) {
+        self.running.1.is_later = true;
     }
 
     async fn ask(&mut self, request: Arc<Request>, _seed: Index) -> Result<Response, Setback> {

@@ -24,8 +24,7 @@ impl Budget {
         Self { paid_at: now, retry_at: now, retry_pause: Duration::ZERO }
     }
 
-    /// Whether the replica votes without a rehearsal. A hold ignores this.
-    #[cfg_attr(not(test), expect(dead_code, reason = "no checkpoint skips its rehearsal"))]
+    /// Whether a checkpoint in which nothing is new goes without a rehearsal.
     pub(super) fn is_spent(&self, now: Instant) -> bool {
         self.paid_at > now + CREDIT
     }
@@ -35,7 +34,7 @@ impl Budget {
         self.retry_at <= now
     }
 
-    /// Notes a rehearsal that other members were faster than.
+    /// Notes work that has led to no verdict, as when other members were faster.
     pub(super) fn charge_unfinished(&mut self, took: Duration, now: Instant) {
         self.paid_at = self.paid_at.max(now) + took * REST_FACTOR;
     }

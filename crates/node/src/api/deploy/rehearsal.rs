@@ -5,7 +5,7 @@ use crate::api::backend::{Node, blocking};
 use quorate_gateway::{NewVersion, ProgramWarning, Rehearsal};
 use quorate_host::{
     CheckpointKind,
-    program::{quote_for_shell, versions::ProgramVersions},
+    program::versions::ProgramVersions,
     rehearsal::{DiscardedRoutes, Fault, FaultKind, Hold, Pass, Verdict},
 };
 use quorate_replica::{Deployments, deploy};
@@ -32,7 +32,10 @@ impl Node {
         new: &NewVersion,
         deployments: &Deployments,
     ) -> Result<Option<Rehearsal>, Refusal> {
-        let discarded = DiscardedRoutes::among(&new.discard);
+        // No switch keeps the files outside the volumes, but a route's data may be in a file too.
+        let folders = self.config.file().instance.discard.iter().filter(|it| !it.starts_with('/'));
+        let discarded =
+            DiscardedRoutes::among(&Vec::from_iter(folders.chain(&new.discard).cloned()));
         let (Some(rehearser), Some(instance)) = (&self.rehearser, self.status.instance()) else {
             return Ok(None);
         };
@@ -124,9 +127,10 @@ pub(super) fn judge(verdict: Verdict, backing: Backing) -> Result<Rehearsal, Ref
     }
 }
 
-fn describe(Fault { kind, text, .. }: &Fault) -> (&'static str, String) {
-    match kind {
-        FaultKind::LostData => (DROPS_DATA, format!("after this deployment, {text}")),
+fn describe(fault: &Fault) -> (&'static str, String) {
+    let text = &fault.text;
+    match fault.kind {
+        FaultKind::LostData => (DROPS_DATA, fault.describe_loss("after this deployment")),
         FaultKind::NotSaved => (DROPS_DATA, text.clone()),
         FaultKind::NotStarting => {
             ("deploy-not-starting", format!("this version does not start with the data: {text}"))
@@ -143,11 +147,12 @@ fn with_advice(reason: &str, fault: &Fault) -> String {
     if fault.kind != FaultKind::LostData {
         return format!("no vote was cast (--discard / skips this check): {reason}");
     }
-    let options = fault.routes.iter().map(|route| format!(" --discard {}", quote_for_shell(route)));
+    let check = "Check that the program saves this data, and that the command and the variables \
+                 still lead to it";
     format!(
-        "{reason}; no vote was cast. Check that the program saves this data, and that the command \
-         and the variables still lead to it. If the loss is intended, pass{}",
-        String::from_iter(options)
+        "{reason}; no vote was cast. {}. If the loss is intended, pass{}",
+        fault.remedy().as_deref().unwrap_or(check),
+        fault.discard_options()
     )
 }
 

@@ -2,28 +2,18 @@
 //!
 //! What it writes before its first request does not count, because each start repeats it.
 
-use crate::program::{
-    Notice, NoticeBoard,
-    files::{self, is_cache},
-};
+use super::changes::{FileTime, Overlay, changed_at};
+use crate::program::{Notice, NoticeBoard};
 use std::{
     collections::BTreeSet,
-    fs::{self, File, Metadata},
+    fs::File,
     io,
-    os::unix::fs::{FileTypeExt as _, MetadataExt as _},
-    path::{Path, PathBuf},
     sync::mpsc::{RecvTimeoutError, Sender, channel},
     thread,
     time::Duration,
 };
 
 const PERIOD: Duration = Duration::from_secs(3);
-
-/// The most entries that one search reads.
-const ENTRIES_MAX: usize = 100_000;
-
-/// Nobody expects these folders to last.
-const IGNORED: [&str; 7] = ["run", "tmp", "var/cache", "var/lock", "var/log", "var/run", "var/tmp"];
 
 /// Searches the overlay's changes every few seconds, and once more when it is dropped.
 #[derive(Debug)]
@@ -35,39 +25,21 @@ pub(crate) struct OutsideWrites {
 
 #[derive(Clone, Debug)]
 struct Search {
-    home: PathBuf,
-    root: PathBuf,
-    /// What precedes a folder in `--volume`.
-    prefix: String,
+    overlay: Overlay,
     notices: NoticeBoard,
-    /// The time of the first request, by the file system's clock.
-    since: Option<(i64, i64)>,
-}
-
-fn changed_at(file: &Metadata) -> (i64, i64) {
-    (file.ctime(), file.ctime_nsec())
+    /// The time of the first request.
+    since: Option<FileTime>,
 }
 
 impl OutsideWrites {
-    /// `home` is the program's folder, and `root` has its image's files.
-    pub(crate) fn new(home: &Path, root: &Path, notices: NoticeBoard) -> Self {
-        let [home, root] = [home, root].map(Path::to_owned);
-        let search = Search { home, root, prefix: String::new(), notices, since: None };
-        Self { search, thread: None }
-    }
-
-    /// Says to which of the program's images the folders belong.
-    pub(crate) fn of_image(mut self, name: &str) -> Self {
-        if !name.is_empty() {
-            self.search.prefix = format!("{name}=");
-        }
-        self
+    pub(crate) fn new(overlay: Overlay, notices: NoticeBoard) -> Self {
+        Self { search: Search { overlay, notices, since: None }, thread: None }
     }
 
     /// Begins to search, unless it has. After an error, the next request tries again.
     pub(crate) fn on_request(&mut self) -> io::Result<()> {
         if self.search.since.is_none() {
-            let mark = File::create(self.search.mark())?;
+            let mark = File::create(self.search.overlay.mark())?;
             self.search.since = Some(changed_at(&mark.metadata()?));
         }
         if self.thread.is_none() {
@@ -91,74 +63,25 @@ impl Drop for OutsideWrites {
 }
 
 impl Search {
+    /// Names the folders that would keep the changed files if they were volumes.
     fn report(&self) {
-        for folder in self.changed_folders() {
-            self.notices.post(Notice::WritesOutside(format!(
-                "{}/{}",
-                self.prefix,
-                folder.display()
-            )));
-        }
-    }
-
-    /// Returns the folders that would keep the changed files if they were volumes.
-    fn changed_folders(&self) -> BTreeSet<PathBuf> {
-        let mut found = BTreeSet::new();
-        let mut entries_left = ENTRIES_MAX;
-        let Some(since) = self.since else { return found };
-        let changes = files::changes(&self.home);
-        let mut pending = vec![PathBuf::new()];
-        while let Some(folder) = pending.pop() {
-            let entries = fs::read_dir(changes.join(&folder)).into_iter().flatten().flatten();
-            for entry in entries.take(entries_left) {
-                entries_left -= 1;
-                let path = folder.join(entry.file_name());
-                let Ok(file) = entry.metadata() else {
-                    continue;
-                };
-                if is_ignored(&path) || file.file_type().is_socket() || file.file_type().is_fifo() {
-                    continue;
-                }
-                if file.is_dir() {
-                    pending.extend((!is_supervisors(&entry.path())).then_some(path));
-                } else if changed_at(&file) >= since {
-                    found.insert(self.volume_for(&folder));
-                }
-            }
-        }
+        let Self { overlay, notices, since } = self;
+        let changed = overlay.list_since_first_request(&|_name| false).entries;
         // The search may have met the files of the next start.
-        if self.is_same_start(since) { found } else { BTreeSet::new() }
+        if overlay.first_request() != *since {
+            return;
+        }
+        for folder in BTreeSet::from_iter(changed.keys().map(|file| overlay.volume_for(file))) {
+            notices.post(Notice::WritesOutside(format!("{}/{}", overlay.prefix, folder.display())));
+        }
     }
-
-    /// The file that is created at the first request.
-    fn mark(&self) -> PathBuf {
-        files::private(&self.home).join("first-request")
-    }
-
-    fn is_same_start(&self, since: (i64, i64)) -> bool {
-        self.mark().metadata().is_ok_and(|mark| changed_at(&mark) == since)
-    }
-
-    /// Returns the highest folder that the program has created above a file, or else its own.
-    fn volume_for(&self, folder: &Path) -> PathBuf {
-        let is_created = |ancestor: &&Path| self.root.join(ancestor).symlink_metadata().is_err();
-        folder.ancestors().take_while(is_created).last().unwrap_or(folder).to_owned()
-    }
-}
-
-fn is_ignored(path: &Path) -> bool {
-    IGNORED.iter().any(|ignored| path == Path::new(ignored))
-        || path.file_name().is_some_and(is_cache)
-}
-
-/// s6 and runit keep a service's status beside a named pipe.
-fn is_supervisors(folder: &Path) -> bool {
-    folder.join("control").symlink_metadata().is_ok_and(|found| found.file_type().is_fifo())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::files;
+    use std::fs;
 
     #[test]
     fn only_the_folders_of_lasting_files_that_requests_change_are_named() {
@@ -170,7 +93,8 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, "a")).unwrap()
         };
         let notices = NoticeBoard::default();
-        let mut outside = OutsideWrites::new(home.path(), root.path(), notices.clone());
+        let overlay = Overlay::new(home.path(), root.path(), "");
+        let mut outside = OutsideWrites::new(overlay, notices.clone());
         ["etc/app.conf", "srv/shop/shop.db"].into_iter().for_each(write);
         // Some file systems have a coarse clock.
         thread::sleep(Duration::from_millis(20));

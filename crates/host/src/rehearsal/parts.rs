@@ -1,0 +1,212 @@
+//! Rehearses one switch beside a replica's own instance, and ends that before it harms the replica.
+
+use super::{
+    changes::InstanceFiles,
+    kinds::Covered,
+    probes::{ENTRIES_MAX, LoggedCalls as _},
+    routes::DiscardedRoutes,
+    scratch::{NO_ROOM, Scratch},
+    script::{Change, rehearse},
+    survey::{REPEAT_DELAY_S, Survey},
+    verdict::Verdict,
+};
+use crate::{
+    CallHistory, CallRules, InstanceMetrics,
+    program::{
+        Preamble, ProgramPlan,
+        states::{ScratchFiles, StartPoint},
+        versions::ProgramVersions,
+    },
+};
+use quorate_ledger::Disk;
+use quorate_proof::Entry;
+use quorate_replica::instance::CallLog as _;
+use quorate_system::{clock::wall_clock, locked};
+use quorate_types::{Digest, Index, UnixMillis};
+use std::{fs, pin::pin, sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+const BROKEN: &str = "the replica's own instance does not serve";
+const CANCELLED: &str = "it was cancelled";
+const NOT_SEALED: &str = "both versions must have `--agree trace,namespaces`";
+
+/// How often the state of the replica's own instance is read.
+const INSTANCE_PERIOD: Duration = Duration::from_millis(100);
+
+const ROOM_PERIOD: Duration = Duration::from_millis(100);
+
+/// What rehearsals need of their replica.
+pub struct RehearsalParts<D> {
+    /// The log.
+    pub history: CallHistory<D>,
+    /// The rules for calling an instance.
+    pub rules: CallRules,
+    /// The program as it is configured.
+    pub plan: ProgramPlan,
+    /// What the replica's own instance publishes.
+    pub instance: Arc<InstanceMetrics>,
+}
+
+impl<D: Disk> RehearsalParts<D> {
+    pub(super) fn remove_files(&self) {
+        if let Err(error) = ScratchFiles::remove(&self.plan) {
+            warn!(%error, code = "program-files", "a rehearsal's files may remain");
+        }
+    }
+
+    /// Returns a kind since the last switch that is not covered, or why that cannot be told. With
+    /// `from`, it looks only for a write or a refusal that no earlier entry has.
+    pub(super) fn find_new_kind(
+        &self,
+        discarded: &DiscardedRoutes,
+        covered: &Covered,
+        from: Option<Index>,
+    ) -> Result<Option<String>, String> {
+        let start = self.instance.first.state.borrow().0.clone().ok_or(BROKEN)?;
+        let entries = start.point.next.0..self.history.end().0;
+        let survey = Survey::read(&self.history, entries, discarded, covered);
+        if let Some(from) = from {
+            return Ok(survey.new_kind_from(from.0).map(ToString::to_string));
+        }
+        let files = InstanceFiles::of(&start.plan, discarded)?.kinds_outside()?;
+        let new_file = || files.iter().find(|kind| !covered.contains(kind));
+        Ok(survey.first_new_kind().or_else(new_file).map(ToString::to_string))
+    }
+
+    pub(super) async fn run(
+        &self,
+        version: Option<Digest>,
+        mut change: Change,
+        cancelled: impl Future<Output = ()>,
+    ) -> Verdict {
+        let mut cancelled = pin!(cancelled);
+        let reached = tokio::select! {
+            reached = self.wait_for_instance() => reached,
+            () = &mut cancelled => return Verdict::Untested(CANCELLED.to_owned()),
+        };
+        let is_broken = reached.is_none();
+        change.obstacle = is_broken.then(|| BROKEN.to_owned());
+        let verdict = match reached.or_else(|| Some((self.last_start()?, self.history.end()))) {
+            Some(entries) => self.run_between(entries, version, change, cancelled).await,
+            None => Err(BROKEN.to_owned()),
+        };
+        match verdict.unwrap_or_else(Verdict::Untested) {
+            // A deployment may be the only way to repair the instance.
+            Verdict::Untested(reason) if is_broken && version.is_some() => Verdict::Exempt(reason),
+            verdict => verdict,
+        }
+    }
+
+    /// Fails with the reason why nothing was tested.
+    async fn run_between(
+        &self,
+        (last, end): (StartPoint, Index),
+        version: Option<Digest>,
+        mut change: Change,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Verdict, String> {
+        let end = end.max(last.next);
+        let new = version.unwrap_or(last.version);
+        let versions = ProgramVersions::beside(&self.plan.home);
+        let rules_of = |version| versions.rules_of(&version).ok_or("a version is missing");
+        let rules = [rules_of(last.version)?, rules_of(new)?];
+        if !rules.iter().all(Preamble::can_be_sealed) {
+            return Ok(Verdict::Exempt(NOT_SEALED.to_owned()));
+        }
+        if let Some(reason) = rules.iter().find_map(Preamble::why_not_sealed) {
+            return Err(reason);
+        }
+        change.since = last.next.0;
+        change.has_new_variables = rules[0].env_file != rules[1].env_file;
+        let first = last.next.0.min(end.0.saturating_sub(ENTRIES_MAX));
+        let entries = first.max(self.history.reader.pruned_below())..end.0;
+        let mut scratch = self.scratch(last, end, new, &change)?;
+        let kills = count_kills_for_memory();
+        let verdict = tokio::select! {
+            verdict = rehearse(&mut scratch, (&self.history, entries), &change) => Ok(verdict),
+            () = self.wait_for_lack_of_room() => Err(NO_ROOM),
+            () = cancelled => Err(CANCELLED),
+        };
+        scratch.stop().await;
+        match verdict? {
+            Verdict::Failed(_) if !self.instance.disk.has_room_for(0) => Err(NO_ROOM.to_owned()),
+            Verdict::Failed(_) if count_kills_for_memory() != kills => {
+                Err("the machine has run out of memory".to_owned())
+            }
+            verdict => Ok(verdict),
+        }
+    }
+
+    /// Waits until the replica's instance has executed the calls that the log has now. Returns
+    /// where it has started, and up to which entry it has no switch; `None` if it is broken.
+    async fn wait_for_instance(&self) -> Option<(StartPoint, Index)> {
+        let mut published = self.instance.first.state.subscribe();
+        let mut entries = self.history.reader.pruned_below()..self.history.end().0;
+        let last_call = entries.rfind(|entry| self.history.call(Index(*entry)).is_some());
+        while !self.instance.is_broken() {
+            let (start, reach) = published.borrow_and_update().clone();
+            if let Some(start) = start
+                && Some(start.point.version) == self.instance.version()
+                && Some(reach) > last_call
+            {
+                return Some((start.point.clone(), Index(reach).min(self.history.end())));
+            }
+            let _ = timeout(INSTANCE_PERIOD, published.changed()).await;
+        }
+        None
+    }
+
+    /// Returns where the replica's instance has started, if that was with the running version.
+    fn last_start(&self) -> Option<StartPoint> {
+        let point = self.instance.first.state.borrow().0.as_ref()?.point.clone();
+        (Some(point.version) == self.instance.version()).then_some(point)
+    }
+
+    fn scratch<'a>(
+        &'a self,
+        last: StartPoint,
+        end: Index,
+        new: Digest,
+        change: &'a Change,
+    ) -> Result<Scratch<'a, D>, String> {
+        let time = self.time_before(end).ok_or("the log cannot be read")?;
+        Ok(Scratch {
+            history: &self.history,
+            rules: &self.rules,
+            disk: &self.instance.disk,
+            discarded: &change.discarded,
+            entries: last.next.0..end.0,
+            time,
+            // A lock must be able to expire, although the log stands still.
+            later: UnixMillis(time.max(wall_clock()).0 + REPEAT_DELAY_S * 1000),
+            old: last.version,
+            new,
+            is_new_version: change.is_new_version,
+            asks_dump: change.asks_dump,
+            files: ScratchFiles::new(&self.plan, last, (end, time))
+                .map_err(|error| error.to_string())?,
+            lessons: locked(&self.instance.first.lessons).clone(),
+            running: None,
+            folders: None,
+        })
+    }
+
+    fn time_before(&self, end: Index) -> Option<UnixMillis> {
+        let item = self.history.reader.item(Index(end.0.checked_sub(1)?)).ok()??;
+        Entry::parse(&item.entry).ok().map(|entry| entry.time)
+    }
+
+    /// All members rehearse at about the same time, so equal disks would all stop their instances.
+    async fn wait_for_lack_of_room(&self) {
+        while self.instance.disk.has_room_for(0) {
+            sleep(ROOM_PERIOD).await;
+        }
+    }
+}
+
+/// Returns how many processes the kernel has killed for lack of memory.
+fn count_kills_for_memory() -> Option<u64> {
+    let counters = fs::read_to_string("/proc/vmstat").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("oom_kill "))?.parse().ok()
+}
