@@ -6,7 +6,7 @@
 use super::{
     marks::{Marks, is_write},
     probes::{Derivation, Probe, ProbeSource},
-    routes::is_login_path,
+    routes::{is_login_path, is_status_path},
     words::Word,
 };
 use quorate_proof::sha256;
@@ -74,6 +74,15 @@ pub(super) struct Expectation {
 impl Expectation {
     pub(super) fn has_changed(&self, answer: &Answer) -> bool {
         self.is_stable && self.answer != *answer
+    }
+
+    /// Whether it is a status page about data that other probes still show, such as a list of
+    /// finished uploads.
+    pub(super) fn only_reports(&self, after: &Observation) -> bool {
+        let marks = &self.answer.marks;
+        is_status_path(&self.probe.request.path)
+            && !marks.is_empty()
+            && marks.is_subset(&after.marks)
     }
 
     /// Whether an answer shows more of the expected one than a client without credentials gets.

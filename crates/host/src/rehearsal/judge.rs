@@ -122,7 +122,7 @@ impl<S: Stage, L: LoggedCalls> Judge<'_, '_, S, L> {
             return Err(Fault::of_marks(self.expected, &self.observer.marks, &missing).into());
         }
         let reverted = self.find_reverted(after).await?;
-        self.check_none(&reverted)
+        Ok(self.check_none(&reverted)?)
     }
 
     /// Returns a note if a few marks are missing.
@@ -184,6 +184,7 @@ impl<S: Stage, L: LoggedCalls> Judge<'_, '_, S, L> {
     /// Returns the probes that the same version answers as its last state does.
     async fn find_reverted(&mut self, restarted: &Observation) -> Result<Vec<usize>, Verdict> {
         let mut changed = self.expected.changed(restarted);
+        changed.retain(|position| !self.expected.all[*position].only_reports(restarted));
         self.keep_given_by(Origin::LastState, restarted, &mut changed).await?;
         if changed.is_empty() {
             return Ok(changed);
@@ -241,7 +242,7 @@ impl<S: Stage, L: LoggedCalls> Judge<'_, '_, S, L> {
         Ok(())
     }
 
-    fn check_none(&self, unwritten: &[usize]) -> Result<(), Verdict> {
+    fn check_none(&self, unwritten: &[usize]) -> Result<(), Box<Fault>> {
         if unwritten.is_empty() {
             return Ok(());
         }

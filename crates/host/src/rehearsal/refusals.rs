@@ -202,13 +202,17 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
         let mut lifted = Vec::new();
         // After a write that only one of them has accepted, they have different data.
         let mut has_equal_data = true;
+        let mut routes = BTreeSet::new();
         let is_banned = self.is_limited(witnesses.first().copied()).await;
         let is_banned = is_banned.map_err(|setback| (0, setback))?;
         for (position, (repeat, restarted)) in repeats.iter().zip(restarted).enumerate() {
             let at = |setback| (position, setback);
             let control = self.send(repeat).await.map_err(at)?;
             let (probe, _logged) = self.read(repeat.source).map_err(at)?;
-            let counts = has_equal_data || repeat.was_refused();
+            // Earlier repeats may have used up the quota of its route.
+            let is_first = routes.insert(route_of(&probe.request.path));
+            let is_own_lock = control.last.is_lock() && !is_first;
+            let counts = has_equal_data && !is_own_lock || repeat.was_refused();
             has_equal_data &= control.last.accepts() == restarted.last.accepts();
             let is_lifted = control.is_lifted_in(*restarted)
                 || control.is_lifted_quietly_in(*restarted, repeat, &probe.request.path);

@@ -6,6 +6,9 @@ const ID_BYTES_MIN: usize = 20;
 /// Parts of the paths at which users log in.
 const LOGIN_PATHS: [&str; 5] = ["login", "signin", "session", "auth", "token"];
 
+/// The ends of the paths at which programs report what they have done since their start.
+const STATUS_PATHS: [&str; 4] = ["progress", "stat", "stats", "status"];
+
 /// Returns a path with `*` for each segment that looks like an id.
 pub(super) fn route_of(path: &str) -> String {
     let segments = path.split('/').map(|segment| if is_id(segment) { "*" } else { segment });
@@ -21,6 +24,11 @@ fn is_id(segment: &str) -> bool {
 pub(super) fn is_login_path(path: &str) -> bool {
     let letters = path.to_ascii_lowercase().replace(['-', '_'], "").replace("author", "");
     LOGIN_PATHS.iter().any(|part| letters.contains(part))
+}
+
+pub(super) fn is_status_path(path: &str) -> bool {
+    let path = path.trim_end_matches('/').to_ascii_lowercase();
+    STATUS_PATHS.iter().any(|end| path.ends_with(end))
 }
 
 /// Returns a path without its last segment.

@@ -35,6 +35,12 @@ impl From<Fault> for Verdict {
     }
 }
 
+impl From<Box<Fault>> for Verdict {
+    fn from(fault: Box<Fault>) -> Self {
+        Self::Failed(*fault)
+    }
+}
+
 /// What a switch has kept.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Pass {

@@ -1,7 +1,7 @@
 //! Each hold says what would be lost, and its way out works.
 
 use super::{Fixture, checkpoints::hold_in};
-use crate::running::{Dev, gateway, wait_for};
+use crate::running::{Dev, free_ports, gateway, wait_for};
 use std::{fs, net::TcpListener};
 
 /// Keeps only `/orders` in a file. `/enter` locks after one wrong code, and only `/report` shows
@@ -103,7 +103,7 @@ fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_hel
 
 #[test]
 fn a_replica_that_cannot_test_casts_no_vote_but_follows_two_others() {
-    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = TcpListener::bind(("127.0.0.1", free_ports())).unwrap();
     let port = server.local_addr().unwrap().port();
     let start = format!("socket.create_connection(('127.0.0.1', {port})).close()");
     let options = ["--checkpoint-entries", "20", "--agree", "trace,namespaces"];

@@ -432,3 +432,15 @@ async fn public_data_is_checked_although_its_reader_cannot_log_in_again() {
     let lines = [&SIGN_UP[..1], &ORDERS].concat();
     assert_eq!(fault(Fake::after(shop, &lines).checkpoint().await).routes, ["/orders"]);
 }
+
+#[tokio::test]
+async fn a_status_page_about_saved_data_may_start_empty_but_a_queue_may_not() {
+    let shop: Version = |shop, line, body| match line {
+        "GET /jobs/status" | "GET /jobs" => IN_MEMORY(shop, line, body),
+        "POST /orders" => (IN_MEMORY(shop, line, body).0, IN_FILE(shop, line, body).1),
+        _ => IN_FILE(shop, line, body),
+    };
+    pass(Fake::after(shop, &[&ORDERS[..], &["GET /jobs/status"]].concat()).checkpoint().await);
+    let mut queueing = Fake::after(shop, &[&ORDERS[..], &["GET /jobs"]].concat());
+    assert_eq!(fault(queueing.checkpoint().await).routes, ["/jobs"]);
+}

@@ -160,3 +160,14 @@ async fn a_page_for_visitors_without_a_session_lifts_no_refusal() {
     };
     pass(Fake::after(shop, &[&SIGN_UP[..], &["POST /admin 1"]].concat()).checkpoint().await);
 }
+
+#[tokio::test]
+async fn a_quota_of_one_route_that_the_repeats_use_up_is_no_lock() {
+    let shop: Version = |shop, line, code| {
+        let attempts = shop.memory.at("attempts");
+        attempts.extend((line == "POST /login").then_some('.'));
+        let status = if code == "4711" { 200 } else { 403 };
+        (if attempts.len() > 3 && line == "POST /login" { 429 } else { status }, String::new())
+    };
+    pass(Fake::after(shop, &["POST /login 1", "POST /login 4711"]).checkpoint().await);
+}
