@@ -79,7 +79,6 @@ impl OwnReplica {
             }
         }
         warnings.extend(ring::review(config, &after[0], lose_blocks).await?);
-        warnings.extend(self.proposals().await?.needs_upgrade.into_iter().map(upgrade_warning));
         if let Some(other) = Accepted::read(config, wall_clock()).filter(|it| it != next) {
             warnings.push(format!("this withdraws your acceptance of {}", id_of(&other)));
         }
@@ -104,10 +103,6 @@ impl OwnReplica {
         }
         Ok(Exit::Done)
     }
-}
-
-pub(crate) fn upgrade_warning(replica: u16) -> String {
-    format!("r{replica} runs an earlier release: upgrade it, or stop it if it leaves")
 }
 
 fn refusal(error: ConfigError) -> Failure {

@@ -9,8 +9,6 @@ pub struct Proposals {
     pub epoch: u64,
     /// The proposals that some member accepts.
     pub proposals: Vec<OpenProposal>,
-    /// The linked replicas whose release cannot change members.
-    pub needs_upgrade: Vec<u16>,
 }
 
 /// One proposal.

@@ -521,9 +521,6 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "No instance of the cluster has a replay that differs from the log. Nothing was accepted.";
     "difference-no-instance":
         "The service runs inside the replicas. Only instances of an HTTP program replay the log.";
-    "difference-needs-upgrade":
-        "More than f replicas run an earlier release. Their instances would execute the acceptance \
-         as a request, so it was not ordered. Upgrade them first.";
     "difference-not-signed":
         "Only the holder of a replica's keys may accept a difference for it. Run \
          `quorate accept-difference` with that replica's --config.";

@@ -55,8 +55,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A vote takes less than a tenth of this.
 const FRAME_BYTES_MAX: usize = 4_096;
 
-const TOO_OLD: &str = "if it runs 0.5.0 or earlier, restart it with this release";
-
 /// A command from the replica to its counter.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum CounterCommand {
@@ -141,17 +139,7 @@ impl CounterProcess {
         let (origin, user) = (config.policy().origin_text(), config.file().counter_user.as_deref());
         match &config.file().counter_socket {
             Some(socket) => {
-                let connect = |epoch| {
-                    Self::connect_managed(&config.folder().join(socket), origin, epoch, user)
-                };
-                connect(epoch).or_else(|error| {
-                    // A counter of 0.5.0 has one key, which may serve only the current epoch.
-                    if error.ends_with(TOO_OLD) && epoch == config.policies().epoch() {
-                        connect(Epoch(0)).map(|only| connect(epoch).unwrap_or(only))
-                    } else {
-                        Err(error)
-                    }
-                })
+                Self::connect_managed(&config.folder().join(socket), origin, epoch, user)
             }
             None if epoch == Epoch(0) => Self::open(&config.data(), origin, user),
             None => {
@@ -206,7 +194,6 @@ impl CounterProcess {
             Ok((_, CounterReply::EpochOver)) => Err(failed(format!(
                 "it is past epoch {epoch}; run `quorate join`, or restart it after a recovery"
             ))),
-            Err(error) if epoch > Epoch(0) => Err(failed(format!("{error}; {TOO_OLD}"))),
             Ok((counter, CounterReply::Serves(served))) if served == origin => Ok(counter),
             Ok((_, CounterReply::Serves(other))) => Err(failed(format!(
                 "it serves the chain {other}; restart it if that chain is no longer in use"

@@ -51,8 +51,6 @@ pub(crate) enum Notice {
     Link { peer: ReplicaId, up: bool },
     /// A handshake has measured the round trip to a member.
     RoundTrip { peer: ReplicaId, time: Duration },
-    /// A handshake has shown what a member's release can do.
-    PeerRelease { peer: ReplicaId, tolerates_queues: bool },
     /// The pruner waits for a snapshot.
     WantSnapshot,
     /// A gateway no longer waits.

@@ -81,13 +81,6 @@ pub enum Input<P: Protocol> {
         /// The time, which may include queues.
         time: Duration,
     },
-    /// A handshake has shown what a member's release can do.
-    PeerRelease {
-        /// The member or learner.
-        peer: ReplicaId,
-        /// Whether it times only each sender's oldest request, and accepts long pages.
-        tolerates_queues: bool,
-    },
     /// A message from the external orderer, such as CometBFT.
     FromOrderer(FromOrderer<Batch>),
     /// Reads from the gateway, or answers of the read instance.

@@ -58,7 +58,7 @@ impl Assembly {
     pub fn push(&mut self, sender: ReplicaId, page: Page, root: &Digest) -> bool {
         let Some(from) = self.next else { return false };
         if let Some(bucket) = self.crowded.take_if(|it| it.is_proven()) {
-            return self.push_values(bucket, sender, page, from);
+            return self.push_values(bucket, page, from);
         }
         if page.levels == crowded::LEVELS || self.crowded.is_some() {
             return self.push_records(sender, page, from, root);
@@ -99,18 +99,7 @@ impl Assembly {
     }
 
     /// Takes a page of a crowded bucket's second pass.
-    fn push_values(
-        &mut self,
-        mut bucket: Box<CrowdedBucket>,
-        sender: ReplicaId,
-        page: Page,
-        from: Cursor,
-    ) -> bool {
-        if page.levels != crowded::LEVELS && bucket.sender != Some(sender) {
-            // Releases up to 0.3.0 send every bucket from its start.
-            self.next = Some(Cursor { item: 0, ..from });
-            return true;
-        }
+    fn push_values(&mut self, mut bucket: Box<CrowdedBucket>, page: Page, from: Cursor) -> bool {
         let expected = bucket.records.iter().skip(bucket.values.len()).take(page.items.len());
         let received = page.items.iter().rev().map(|(key, value)| (key.clone(), value_hash(value)));
         let is_valid = !page.items.is_empty() && received.eq(expected.cloned());

@@ -19,7 +19,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_types::{Digest, Wire};
 
-/// The value of [`Page::levels`] that marks such a page. Earlier releases refuse it.
+/// The value of [`Page::levels`] that marks such a page.
 pub(crate) const LEVELS: u8 = u8::MAX;
 /// A bucket is crowded if its records have more bytes than this.
 const RECORD_BYTES_MAX: usize = 4 << 20;

@@ -3,7 +3,7 @@
 use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
-    members::{fetch, printable, upgrade_warning},
+    members::{fetch, printable},
     own_member,
     runtime::block_on,
     status,
@@ -37,9 +37,6 @@ impl ProposalsCommand {
         let mut lines =
             vec![format!("epoch {}, open proposals: {}", page.epoch, page.proposals.len())];
         lines.extend(page.proposals.iter().flat_map(describe).map(|it| printable(&it)));
-        lines.extend(
-            page.needs_upgrade.iter().map(|id| format!("warning: {}", upgrade_warning(*id))),
-        );
         let deployment = block_on(status::fetch(&authorities, &endpoint))??.deployment;
         if let Some(deployment) = deployment.as_ref().filter(|status| !status.accepted.is_empty()) {
             lines.push(format!(

@@ -52,12 +52,6 @@ impl Node {
             let detail = "accepting a difference needs the replica's keys";
             return Err(Refusal::new(403, "difference-not-signed", detail));
         }
-        // The cluster outvotes up to f replicas, so one replica's claim cannot block this.
-        let earlier = self.links.earlier_releases().count();
-        if earlier > config.committee().f() {
-            let detail = format!("{earlier} replicas run an earlier release; upgrade them first");
-            return Err(Refusal::new(409, "difference-needs-upgrade", detail));
-        }
         let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
         if !config.layer2().is_empty() && is_too_narrow_for_batches(&new.methods, &new.path) {
             return Err(malformed(

@@ -116,11 +116,7 @@ impl Node {
         let routes = &self.config.file().instance.read_routes;
         let has_route =
             self.config.instance().is_none() || route::is_read_path(routes, &request.path);
-        if !has_route
-            || !is_eligible(request)
-            || !self.links.all_take_reads()
-            || self.refusal_of_outsider().is_some()
-        {
+        if !has_route || !is_eligible(request) || self.refusal_of_outsider().is_some() {
             return None;
         }
         let (ticket, receiver) = self.replies.register();
@@ -530,7 +526,6 @@ impl Node {
         since: Option<Index>,
     ) -> Result<TimedResponse, Refusal> {
         self.status.metrics.requests.inc_by(since.is_none().into());
-        self.links.check_understood(&request)?;
         self.refusal_of_outsider().map_or(Ok(()), Err)?;
 
         let started = Instant::now();

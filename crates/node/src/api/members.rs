@@ -58,19 +58,11 @@ impl Node {
         let (stance, learners) = review::decide(reviews, accepted.as_ref(), joining.is_some());
         self.links.set_learners(learners);
         if !open.is_empty() {
-            // An earlier release would close its link on these messages.
-            let receivers = self.links.states().filter(|it| it.up && it.takes_approvals);
-            self.inbox.notify(Notice::Approve {
-                stance,
-                receivers: receivers
-                    .map(|it| it.peer)
-                    .chain(self.links.linked_learners().iter().map(|it| it.id))
-                    .collect(),
-            });
+            let learners = self.links.linked_learners().into_iter().map(|it| it.id);
+            let receivers = self.links.linked().chain(learners).collect();
+            self.inbox.notify(Notice::Approve { stance, receivers });
         }
-        let needs_upgrade = self.outdated_peers().map(|it| it.0).collect();
-        *locked(&self.proposals) =
-            Proposals { epoch: self.config.policies().epoch().0, proposals, needs_upgrade };
+        *locked(&self.proposals) = Proposals { epoch: self.config.policies().epoch().0, proposals };
     }
 
     /// Returns the review of one proposal, and its successors if it is valid.
@@ -91,9 +83,6 @@ impl Node {
                 return (review(Finding::Invalid(reason), Vec::new()), Vec::new());
             }
         };
-        if let Err(reason) = successors.iter().try_for_each(|after| self.check_releases(after)) {
-            return (review(Finding::NeedsUpgrade(reason), Vec::new()), successors);
-        }
         let peer = |new: Member| Peer { id: new.id, address: new.address, key: new.keys.tls };
         let learners =
             self.config.learners(self.own_successor(&successors)).into_iter().map(peer).collect();

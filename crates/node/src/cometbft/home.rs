@@ -288,8 +288,7 @@ fn configuration(config: &Config) -> io::Result<String> {
     // After a silent proposer the votes arrive at once, so the vote timeouts are short. They grow a
     // little with each round.
     let propose_ms = config.file().ordering.view_timeout_ms;
-    // Unsigned transactions have one more quota.
-    let quotas = config.committee().n() + 1;
+    let quotas = config.committee().n();
     Ok(CONFIG
         .replace("POOL_TXS", &(quotas * QUOTA_TXS).to_string())
         .replace("POOL_BYTES", &(quotas * QUOTA_BYTES).to_string())

@@ -264,11 +264,7 @@ async fn submit_batches(
         let is_large = batch.bytes() > LARGE_BYTES;
         let write = || {
             let tx = parts.bodies.transaction(batch).to_bytes();
-            // The pools of earlier releases refuse envelopes, and a round needs a quorum of pools.
-            match parts.exchange.peers(|peers, now| peers.is_quorum_upgraded(now)) {
-                true => sealer.seal(parts.home.heights.get().committed, &tx),
-                false => tx,
-            }
+            sealer.seal(parts.home.heights.get().committed, &tx)
         };
         // Outlining a large body compares or hashes it, which would block the runtime.
         let tx = if is_large { block_in_place(write) } else { write() };

@@ -1,7 +1,7 @@
 //! Tracks the progress of the other replicas' CometBFTs, to decide on pruning and rejoining.
 //!
-//! Each replica sends its [`Progress`] to all others twice per second. Replicas of earlier releases
-//! send none. One peer may claim anything, so a number counts only if f + 1 peers reach it.
+//! Each replica sends its [`Progress`] to all others twice per second. One peer may claim anything,
+//! so a number counts only if f + 1 peers reach it.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Committee, ReplicaId, Time};
@@ -74,14 +74,9 @@ impl PeerTable {
         }
     }
 
-    /// Whether a quorum reads envelopes and serves anchors.
-    pub(super) fn is_quorum_upgraded(&self, now: Time) -> bool {
+    /// Whether a quorum has reported its progress lately.
+    pub(super) fn hears_quorum(&self, now: Time) -> bool {
         self.recent(now).count() + 1 >= self.committee.quorum()
-    }
-
-    /// Whether no replica of an earlier release can be running.
-    pub(super) fn are_all_upgraded(&self, now: Time) -> bool {
-        self.recent(now).count() + 1 >= self.committee.n()
     }
 
     /// Counts the peers that report a running CometBFT.
@@ -134,7 +129,7 @@ impl PeerTable {
 
     /// Returns the first block to keep, if this replica's log is certified in block `certified`.
     pub(super) fn retain_height(&self, now: Time, certified: u64, keep_blocks: u64) -> u64 {
-        if !self.is_quorum_upgraded(now) {
+        if !self.hears_quorum(now) {
             return 0;
         }
         let wanted = certified.saturating_sub(keep_blocks);
@@ -212,14 +207,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_signed_or_pruned_until_a_quorum_is_upgraded() {
-        let upgraded = |peers: &PeerTable, now| {
-            let retain = peers.retain_height(now, 50, 8);
-            (peers.is_quorum_upgraded(now), peers.are_all_upgraded(now), retain)
-        };
-        assert_eq!(upgraded(&peers(&[at(50)]), NOW), (false, false, 0));
-        assert_eq!(upgraded(&peers(&[at(50); 2]), NOW), (true, false, 42));
-        assert_eq!(upgraded(&peers(&[at(50); 3]), NOW), (true, true, 42));
-        assert_eq!(upgraded(&peers(&[at(50); 3]), NOW.plus(SILENCE_MAX)), (false, false, 0));
+    fn nothing_is_pruned_until_a_quorum_reports() {
+        let retained = |count, now| peers(&[at(50); 3][..count]).retain_height(now, 50, 8);
+        assert_eq!([1, 2, 3].map(|count| retained(count, NOW)), [0, 42, 42]);
+        assert_eq!(retained(3, NOW.plus(SILENCE_MAX)), 0);
     }
 }

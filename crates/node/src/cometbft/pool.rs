@@ -4,14 +4,15 @@
 //!
 //! - **Quotas.** A transaction waits in an [`Envelope`] that a member signed. Each member has a
 //!   quota, and the pool has room for all quotas. So a Byzantine member can fill only its own.
-//! - **Bare transactions.** Replicas of earlier releases sign nothing. While one may be running,
-//!   bare transactions share one more quota.
 //! - **Expiry.** An envelope expires after [`LIFETIME_BLOCKS`], and a decided transaction is
 //!   refused for as long. So nobody can fill another member's quota with old envelopes.
 //! - **Recount.** After each block CometBFT rechecks every waiting transaction. The quotas are
 //!   recounted from these checks, so they never drift from the real pool.
 
-use super::{envelope::Envelope, transaction::Transaction};
+use super::{
+    envelope::{Envelope, Label},
+    transaction::Transaction,
+};
 use bytes::Bytes;
 use quorate_crypto::Domain;
 use quorate_proof::{SoundKey, sha256};
@@ -48,8 +49,8 @@ pub(super) enum Refusal {
 /// The kind of a `CheckTx` request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Check {
-    /// The transaction is new; `bare` is whether the rule **Bare transactions** applies.
-    New { bare: bool },
+    /// The transaction is new.
+    New,
     /// It was accepted before the last block.
     Recheck,
 }
@@ -70,8 +71,7 @@ pub(super) struct Pool {
     /// The members' vote keys, by replica id.
     keys: Vec<Option<SoundKey>>,
     height: u64,
-    /// `None` is the quota of bare transactions.
-    usage: BTreeMap<Option<ReplicaId>, Usage>,
+    usage: BTreeMap<ReplicaId, Usage>,
     decided: BTreeSet<Digest>,
     decided_order: VecDeque<(u64, Digest)>,
 }
@@ -84,12 +84,8 @@ impl Pool {
 
     /// Answers `CheckTx`.
     pub(super) fn check(&mut self, bytes: &Bytes, check: Check) -> Result<(), Refusal> {
-        let envelope = Envelope::read(bytes);
-        let (member, height, digest) = match envelope.as_ref().map(|it| it.label) {
-            Some(label) => (Some(label.member), label.height, label.digest),
-            None if check == (Check::New { bare: false }) => return Err(Refusal::Unsigned),
-            None => (None, self.height, sha256(bytes)),
-        };
+        let envelope = Envelope::read(bytes).ok_or(Refusal::Unsigned)?;
+        let Label { member, height, digest } = envelope.label;
         if self.decided.contains(&digest) {
             return Err(Refusal::Known);
         }
@@ -102,7 +98,7 @@ impl Pool {
             return Err(Refusal::Quota);
         }
         if check != Check::Recheck {
-            self.verify(envelope.as_ref(), bytes)?;
+            self.verify(&envelope)?;
         }
         let usage = self.usage.entry(member).or_default();
         // A member can sign one label in many ways, and CometBFT would keep each envelope.
@@ -114,14 +110,12 @@ impl Pool {
         Ok(())
     }
 
-    fn verify(&self, envelope: Option<&Envelope>, bytes: &[u8]) -> Result<(), Refusal> {
-        if let Some(envelope) = envelope {
-            let key = self.keys.get(envelope.label.member.position()).and_then(Option::as_ref);
-            if !key.is_some_and(|key| envelope.is_signed_by(key, &self.domain)) {
-                return Err(Refusal::Unsigned);
-            }
+    fn verify(&self, envelope: &Envelope) -> Result<(), Refusal> {
+        let key = self.keys.get(envelope.label.member.position()).and_then(Option::as_ref);
+        if !key.is_some_and(|key| envelope.is_signed_by(key, &self.domain)) {
+            return Err(Refusal::Unsigned);
         }
-        match Transaction::read(envelope.map_or(bytes, |envelope| &envelope.tx)) {
+        match Transaction::read(&envelope.tx) {
             Some(Transaction::Batch(_) | Transaction::Offered(..)) => Ok(()),
             _ => Err(Refusal::Junk),
         }
@@ -137,13 +131,9 @@ impl Pool {
     /// have room for only the first few transactions.
     pub(super) fn unseal(&self, waiting: Vec<Bytes>) -> Vec<Bytes> {
         let (mut taken, mut turns, mut txs) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
-        for bytes in waiting {
-            let (member, digest, tx) = match Envelope::read(&bytes) {
-                Some(Envelope { label, tx, .. }) => (Some(label.member), label.digest, tx),
-                None => (None, sha256(&bytes), bytes),
-            };
-            if !self.decided.contains(&digest) && taken.insert(digest) {
-                let turn = turns.entry(member).and_modify(|it| *it += 1).or_insert(0_usize);
+        for Envelope { label, tx, .. } in waiting.iter().filter_map(Envelope::read) {
+            if !self.decided.contains(&label.digest) && taken.insert(label.digest) {
+                let turn = turns.entry(label.member).and_modify(|it| *it += 1).or_insert(0_usize);
                 txs.push((*turn, tx));
             }
         }
@@ -182,7 +172,7 @@ mod tests {
     use quorate_crypto::{Role, SecretKey, VoteSigner};
     use quorate_types::{Batch, UnixMillis};
 
-    const NEW: Check = Check::New { bare: false };
+    const NEW: Check = Check::New;
 
     fn key(member: u16) -> SecretKey {
         SecretKey::from_seed(Role::Vote, &[member as u8; 32])
@@ -265,14 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn bare_batches_share_one_quota_while_an_earlier_release_may_run() {
-        let (mut pool, bare) = (pool(), Check::New { bare: true });
-        assert_eq!(pool.check(&batch(0), NEW), Err(Refusal::Unsigned));
-        assert_eq!(
-            (0..1_000).filter(|it| pool.check(&batch(*it), bare).is_ok()).count(),
-            QUOTA_TXS
-        );
-        assert_eq!(pool.check(&sealed(0, 2_000), bare), Ok(()));
+    fn a_batch_without_an_envelope_is_refused() {
+        assert_eq!(pool().check(&batch(0), NEW), Err(Refusal::Unsigned));
     }
 
     #[test]
@@ -296,7 +280,7 @@ mod tests {
     fn a_proposal_has_each_undecided_batch_once_and_no_envelope() {
         let mut pool = pool();
         pool.decide(11, &[batch(3)]);
-        let waiting = vec![sealed(0, 1), batch(2), sealed(1, 1), sealed(0, 3)];
+        let waiting = vec![sealed(0, 1), sealed(2, 2), batch(4), sealed(1, 1), sealed(0, 3)];
         assert_eq!(pool.unseal(waiting), [batch(1), batch(2)]);
         assert_eq!(Transaction::read(&sealed(0, 1)), None, "in a block an envelope is junk");
     }

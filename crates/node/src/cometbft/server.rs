@@ -226,11 +226,7 @@ impl Server {
     }
 
     fn check(&self, request: &CheckTx) -> ResultCode {
-        let exchange = &self.parts.exchange;
-        let check = match request.kind {
-            CheckTx::RECHECK => Check::Recheck,
-            _ => Check::New { bare: !exchange.peers(|peers, now| peers.are_all_upgraded(now)) },
-        };
+        let check = if request.kind == CheckTx::RECHECK { Check::Recheck } else { Check::New };
         match locked(&self.pool).check(&request.tx, check) {
             Ok(()) => ResultCode::default(),
             Err(refusal) => ResultCode { code: refusal as u32, log: refusal.to_string() },
@@ -289,9 +285,9 @@ impl Server {
                 batch = bodies.batch(block.number, outline) => block.batches[position] = batch?,
             }
         }
-        // Old blocks, and the proposals of earlier releases, may hold evidence.
-        let ends_evidence = exchange
-            .peers(|it, now| it.is_quorum_upgraded(now) && it.committed(now) <= block.number);
+        // Old blocks may hold evidence.
+        let ends_evidence =
+            exchange.peers(|it, now| it.hears_quorum(now) && it.committed(now) <= block.number);
         notices(CometBftNotice::Decided(block));
         Ok(application.finalized(request, ends_evidence))
     }

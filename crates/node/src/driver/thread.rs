@@ -12,7 +12,6 @@ use crate::{
         outlet::{Action, Outlet},
     },
     inbox::{CometBftNotice, Inbox, Notice, PeerInput, PeerMessage, Round, Submit},
-    link::Links,
     peers::{carrier::BodyCarrier, sequencers::ServerFeed},
     status::NodeStatus,
 };
@@ -47,7 +46,6 @@ pub(crate) struct DriverParts {
     pub(crate) replica: Replica<Engine>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) carrier: Arc<BodyCarrier>,
-    pub(crate) links: Links,
     pub(crate) barrier: Barrier<Action, Outlet>,
     pub(crate) verifier: Verifier,
     pub(crate) domain: Domain,
@@ -119,9 +117,6 @@ impl Driver {
                     }
                     Notice::Link { peer, up } => self.feed(Input::Link { peer, up }),
                     Notice::RoundTrip { peer, time } => self.feed(Input::RoundTrip { peer, time }),
-                    Notice::PeerRelease { peer, tolerates_queues } => {
-                        self.feed(Input::PeerRelease { peer, tolerates_queues });
-                    }
                     Notice::Approve { stance, receivers } => {
                         self.approval_receivers = To::Group(receivers.into());
                         self.feed(Input::Approve(stance));
@@ -352,7 +347,7 @@ impl Driver {
         self.parts.filter.outgoing(to, message, &mut self.outgoing);
         for (to, message) in self.outgoing.drain(..) {
             let mut bytes = self.parts.carrier.encode(&message);
-            if packing::is_repetitive(&message) && self.parts.links.all_unpack() {
+            if packing::is_repetitive(&message) {
                 bytes = packing::pack(&bytes).map_or(bytes, Into::into);
             }
             self.steps.push(Step::Release(Action::Send { to, bytes }));

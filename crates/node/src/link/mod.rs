@@ -57,10 +57,8 @@ use incoming::IncomingLinks;
 use learners::{ClearOnDrop, LearnerLink, Learners};
 use queue::SendQueue;
 use quorate_config::FRAME_BYTES_MAX;
-use quorate_gateway::codes::KEY_FORM;
-use quorate_proof::idempotency::has_bare_key;
 use quorate_system::locked;
-use quorate_types::{PublicKey, Refusal, ReplicaId, Request};
+use quorate_types::{PublicKey, ReplicaId};
 use std::{
     io,
     sync::{
@@ -125,9 +123,6 @@ pub(crate) trait Receive: Send + Sync + 'static {
 
     /// Reports how long a TLS handshake with a peer took, which is at least one round trip.
     fn round_trip(&self, _peer: ReplicaId, _time: Duration) {}
-
-    /// Reports what a handshake has shown about a peer's release.
-    fn release(&self, _peer: ReplicaId, _tolerates_queues: bool) {}
 }
 
 /// All links of a replica.
@@ -144,24 +139,16 @@ pub(crate) struct Links {
 struct Outgoing {
     queue: SendQueue,
     bulk: SendQueue,
-    /// Whether the peer, when it was last reached, accepted a second connection.
-    takes_bulk: AtomicBool,
     up: AtomicBool,
     directions: Directions,
     sent_bytes: AtomicU64,
-    /// Whether the peer, when it was last reached, ran a release that accepts only quoted keys.
-    needs_quoted_keys: AtomicBool,
-    /// Whether it did not know messages about reads then.
-    lacks_reads: AtomicBool,
-    takes_approvals: AtomicBool,
-    takes_versions: AtomicBool,
     /// The difference in policy or settings that prevents the link, if any.
     mismatch: Mutex<Option<String>>,
 }
 
 impl Outgoing {
     fn push(&self, frame: Bytes, is_bulk: bool) {
-        let queue = if is_bulk && self.takes_bulk.load(Relaxed) { &self.bulk } else { &self.queue };
+        let queue = if is_bulk { &self.bulk } else { &self.queue };
         queue.push(frame);
     }
 }
@@ -172,8 +159,6 @@ pub(crate) struct LinkState {
     pub(crate) peer: ReplicaId,
     /// Whether the peer can be reached now, and reaches this replica.
     pub(crate) up: bool,
-    pub(crate) takes_approvals: bool,
-    pub(crate) takes_versions: bool,
     /// The difference in policy or settings that prevents the link, if any.
     pub(crate) mismatch: Option<String>,
     /// The bytes that wait in its queue.
@@ -257,33 +242,9 @@ impl Links {
         self.blocked.set(peers);
     }
 
-    /// Refuses a request that a peer of an earlier release would neither vote for nor execute.
-    ///
-    /// # Errors
-    /// `key-form` for an `Idempotency-Key` without quotes, while a cluster is being upgraded.
-    pub(crate) fn check_understood(&self, request: &Request) -> Result<(), Refusal> {
-        if has_bare_key(request)
-            && let Some(ReplicaId(peer)) = self.earlier_releases().next()
-        {
-            let detail = format!("the Idempotency-Key needs quotes until r{peer} is upgraded");
-            return Err(KEY_FORM.refusal(detail));
-        }
-        Ok(())
-    }
-
-    /// Whether no peer is known to run a release without reads.
-    pub(crate) fn all_take_reads(&self) -> bool {
-        self.outgoing().all(|(_, it)| !it.lacks_reads.load(Relaxed))
-    }
-
-    /// Whether all linked peers read packed frames. That came with changes of members.
-    pub(crate) fn all_unpack(&self) -> bool {
-        self.outgoing().all(|(_, it)| !it.up.load(Relaxed) || it.takes_approvals.load(Relaxed))
-    }
-
-    /// Returns the peers that ran an earlier release when they were last linked.
-    pub(crate) fn earlier_releases(&self) -> impl Iterator<Item = ReplicaId> {
-        self.outgoing().filter(|(_, it)| it.needs_quoted_keys.load(Relaxed)).map(|(peer, _)| peer)
+    /// Returns the members whose links are up.
+    pub(crate) fn linked(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+        self.outgoing().filter(|(_, link)| link.directions.are_up()).map(|(peer, _)| peer)
     }
 
     /// Returns the status of each link, in the order of the peers.
@@ -291,8 +252,6 @@ impl Links {
         self.outgoing().map(|(peer, link)| LinkState {
             peer,
             up: link.directions.are_up(),
-            takes_approvals: link.takes_approvals.load(Relaxed),
-            takes_versions: link.takes_versions.load(Relaxed),
             mismatch: locked(&link.mismatch).clone(),
             waiting_bytes: link.queue.bytes() + link.bulk.bytes(),
             dropped: link.queue.dropped() + link.bulk.dropped(),
@@ -316,18 +275,12 @@ struct LinkStarter<R> {
 impl<R: Receive> LinkStarter<R> {
     fn start(&self, peer: &Peer) -> Result<Arc<Outgoing>, rustls::Error> {
         let (up, directions, sent_bytes, mismatch) = Default::default();
-        let (needs_quoted_keys, lacks_reads, takes_approvals) = Default::default();
         let link = Arc::new(Outgoing {
             queue: SendQueue::new(),
             bulk: SendQueue::new(),
-            takes_bulk: AtomicBool::new(false),
             up,
             directions,
             sent_bytes,
-            needs_quoted_keys,
-            lacks_reads,
-            takes_approvals,
-            takes_versions: AtomicBool::new(false),
             mismatch,
         });
         let connector = self.identity.connector(peer.key)?;
@@ -382,12 +335,6 @@ async fn keep_dialling(
                 receive.round_trip(peer.id, round_trip);
                 info!(peer = %peer.id, address = peer.address, "link up");
                 *locked(&outgoing.mismatch) = None;
-                outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
-                outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
-                outgoing.takes_approvals.store(tls::takes_approvals(&link), Relaxed);
-                outgoing.takes_versions.store(tls::takes_versions(&link), Relaxed);
-                outgoing.takes_bulk.store(tls::tolerates_queues(&link), Relaxed);
-                receive.release(peer.id, tls::tolerates_queues(&link));
                 set_up(true);
                 let _open = outgoing.directions.open(Direction::Outgoing, peer.id, &receive);
                 backoff = BACKOFF.0;

@@ -79,7 +79,7 @@ pub(super) async fn compare(
     let is_policy = differences.iter().any(|difference| difference.field == POLICY_FIELD);
     for difference in differences {
         if !difference.is_tuning() && is_policy {
-            return Err(io::Error::other(OtherPolicy(Some(difference))));
+            return Err(io::Error::other(OtherPolicy(difference)));
         }
         if !difference.is_tuning() {
             return Err(io::Error::other(SettingsDiffer(difference)));

@@ -182,7 +182,7 @@ async fn a_member_that_was_made_for_another_policy_is_refused_by_a_code_of_its_o
 }
 
 #[tokio::test]
-async fn members_with_another_setting_are_refused_by_its_name_and_released_ones_are_linked_with() {
+async fn members_with_another_setting_are_refused_by_its_name_and_outdated_ones_with_the_way_out() {
     let with = |field: &str, value: &str, seed: u8| {
         let settings = SharedSettings::default().with([(field.to_owned(), value.to_owned())]);
         Identity::new(ours(), &POLICY, settings, &key(seed)).unwrap()
@@ -193,17 +193,16 @@ async fn members_with_another_setting_are_refused_by_its_name_and_released_ones_
         assert_eq!(code_of(&refused, "link-refused"), "link-settings-differ");
         assert!(refused.to_string().contains("`genesis_ms`"), "{refused}");
     }
-    for same in [with("genesis_ms", "1", 0), Identity::released(ours(), &POLICY, &key(0))] {
-        let (dialled, accepted) = handshake(&same, &acceptor).await;
-        assert!(dialled.is_none() && accepted.is_none(), "{dialled:?} {accepted:?}");
-    }
+    let (dialled, accepted) = handshake(&with("genesis_ms", "1", 0), &acceptor).await;
+    assert!(dialled.is_none() && accepted.is_none(), "{dialled:?} {accepted:?}");
     let slower = with("ordering.view_timeout_ms", "1", 1);
     let (dialled, accepted) = handshake(&with("ordering.view_timeout_ms", "2", 0), &slower).await;
     assert!(dialled.is_none() && accepted.is_none(), "{dialled:?} {accepted:?}");
-    let released = Identity::released(ours(), &Digest([8; 32]), &key(0));
-    let (dialled, accepted) = handshake(&released, &acceptor).await;
-    assert_eq!(code_of(&dialled.unwrap(), "link-refused"), "link-policy-differs");
-    assert_eq!(code_of(&accepted.unwrap(), UNKNOWN_PEER), "link-policy-differs");
+    let (dialled, accepted) =
+        handshake(&Identity::outdated(ours(), &POLICY, &key(0)), &acceptor).await;
+    for refused in [dialled.unwrap(), accepted.unwrap()] {
+        assert!(refused.to_string().contains("upgrade through 0.8.0"), "{refused}");
+    }
 }
 
 #[tokio::test]
@@ -313,33 +312,6 @@ async fn unknown_peers_that_hold_handshakes_open_do_not_keep_a_member_out() {
     // Most of them are evicted already, and the rest time out.
     for mut unknown_peer in held {
         let _ = timeout(TIMEOUT, unknown_peer.read_to_end(&mut Vec::new())).await.expect("closed");
-    }
-}
-
-#[tokio::test]
-async fn a_key_without_quotes_is_refused_while_a_peer_runs_an_earlier_release() {
-    let request = |key: &str| Request {
-        method: "GET".to_owned(),
-        path: "/".to_owned(),
-        query: "?".to_owned(),
-        fields: vec![("idempotency-key".to_owned(), key.to_owned())],
-        body: Bytes::new(),
-        salt: quorate_types::Salt([0; 16]),
-        signature: None,
-    };
-    let current = Identity::new(ours(), &POLICY, SharedSettings::default(), &key(1)).unwrap();
-    for (identity, code) in
-        [(current, None), (Identity::released(ours(), &POLICY, &key(1)), Some("key-form"))]
-    {
-        let ((a, at_a), (b, at_b)) = (listener().await, listener().await);
-        let a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
-        let (sender, mut received) = channel(1);
-        let (peers, receive) = ([peer(0, &at_a, &key(0))], Arc::new(Collect(sender)));
-        Links::start(b, &identity, &peers, Vec::new(), receive).unwrap();
-        a.links.send(ReplicaId(1), Bytes::from_static(b"x"));
-        received.recv().await.unwrap();
-        assert_eq!(a.links.check_understood(&request("a")).err().map(|it| it.code), code);
-        assert!(a.links.check_understood(&request("\"a\"")).is_ok());
     }
 }
 

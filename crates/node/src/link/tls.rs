@@ -1,24 +1,13 @@
 //! TLS 1.3 with raw public keys (RFC 7250) on both sides, each pinned to the membership.
 //!
 //! There are no certificates, names or authorities: a replica's TLS key is its identity. The
-//! application protocol (ALPN, RFC 7301) begins with `quorate-replica/VERSION/CHAIN`, so a
-//! handshake between different chains or link versions fails before any message is read. Each side
-//! offers that name with these suffixes, in this order:
+//! application protocol (ALPN, RFC 7301) is `quorate-replica/VERSION/CHAIN` and a fixed suffix, so a
+//! handshake between different chains or link versions fails before any message is read. A peer's
+//! second connection has another suffix. Then both sides compare their [`settings`], including the
+//! digest of the policy that entry 0 of the log names.
 //!
-//! 1. `/reads/bare-keys/settings` is like the next one, and also announces messages about reads.
-//!    It comes first with `/members` before it, for changes of members and packed frames.
-//! 2. `/bare-keys/settings` is like the next one, and also announces that this replica orders
-//!    requests whose `Idempotency-Key` has no quotes.
-//! 3. With `/settings`, both sides first compare their settings ([`settings`]), including the
-//!    policy's digest. A refusal names the setting that differs. Releases up to `febc878` lack it.
-//! 4. `/POLICY` is the digest of the policy that entry 0 of the log names, which never changes.
-//!    Members with different policies share no log, and would sign different states.
-//! 5. The name without a suffix only serves to tell such members why they are refused.
-//!
-//! `/queues` before `/members` announces timers that tolerate queues, and that the replica accepts
-//! long pages and a second connection. That one is dialled with the single suffix
-//! `/bulk/settings`. `/versions` before `/queues` announces the frames about the program's versions
-//! and about erasure.
+//! There is one name, so no peer can claim a release that needs other treatment (rule
+//! `claims-stay-local`).
 //!
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
 //! settings. A sequencer's key is accepted only with that name, and a replica's key never is.
@@ -32,8 +21,8 @@ use quorate_config::settings::{SettingDifference, SharedSettings};
 use quorate_crypto::SecretKey;
 use quorate_types::{Chain, Digest, PublicKey, ReplicaId};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    ServerConfig, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName,
+    Error, OtherError, ServerConfig, SignatureScheme,
     client::{
         AlwaysResolvesClientRawPublicKeys, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -66,39 +55,22 @@ const LINK_VERSION: u32 = 4;
 /// The version of the protocol on the links of sequencers.
 const SEQUENCER_LINK_VERSION: u32 = 1;
 
-/// The suffix of the ALPN names with which both sides compare settings first.
-const SETTINGS: &str = "/settings";
-
-/// The suffix with which a replica announces that it accepts keys without quotes.
-const BARE_KEYS: &str = "/bare-keys/settings";
-const READS: &str = "/reads/bare-keys/settings";
-
-/// The suffix of a release that also changes members, and reads packed frames.
-const MEMBERS: &str = "/members/reads/bare-keys/settings";
-
-/// The suffix of a release that also times only each sender's oldest request.
-const QUEUES: &str = "/queues/members/reads/bare-keys/settings";
-
-/// The suffix of a release that also fetches versions.
-const VERSIONS: &str = "/versions/queues/members/reads/bare-keys/settings";
+/// The suffix of a peer's first connection. The previous release needs it byte for byte.
+const FIRST: &str = "/versions/queues/members/reads/bare-keys/settings";
 
 /// The suffix of a peer's second connection.
 const BULK: &str = "/bulk/settings";
 
+const OTHER_PROTOCOL: &str = "the peer has another chain, or a release before 0.8.0; upgrade through \
+                              0.8.0, or stop all replicas for the upgrade";
+
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
-/// The peer is a member of this chain with another policy. Earlier releases send no difference.
+/// The peer is a member of this chain with another policy.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the peer has another policy: {}",
-    .0.as_ref().map_or(
-        "`name`, `members` or the response rules in its `[copy]` differ from those here"
-            .to_owned(),
-        ToString::to_string,
-    )
-)]
-pub(super) struct OtherPolicy(pub(super) Option<SettingDifference>);
+#[error("the peer has another policy: {0}")]
+pub(super) struct OtherPolicy(pub(super) SettingDifference);
 
 /// Returns the specific code of a failed handshake, or else `default_code`.
 pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'static str {
@@ -116,6 +88,17 @@ pub(super) fn has_unknown_key(failed: &io::Error) -> bool {
     matches!(inner, Some(Error::InvalidCertificate(CertificateError::Other(_))))
 }
 
+/// Explains a handshake that has failed because both sides share no ALPN name.
+fn explain(failed: io::Error) -> io::Error {
+    match failed.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(
+            Error::NoApplicationProtocol
+            | Error::AlertReceived(AlertDescription::NoApplicationProtocol),
+        ) => io::Error::other(OTHER_PROTOCOL),
+        _ => failed,
+    }
+}
+
 /// What a TLS handshake has established.
 struct Agreed {
     name: Option<Vec<u8>>,
@@ -129,7 +112,7 @@ impl Agreed {
     }
 }
 
-/// The ALPN names that one side offers, best first, and its settings.
+/// The ALPN names that one side offers, and its settings.
 #[derive(Clone)]
 struct LinkProtocol {
     offered: Vec<Vec<u8>>,
@@ -140,10 +123,7 @@ struct LinkProtocol {
 
 impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
-        let prefix = format!("quorate-replica/{LINK_VERSION}/{chain}");
-        let of_policy = format!("/{policy}");
-        let suffixes = [VERSIONS, QUEUES, MEMBERS, READS, BARE_KEYS, SETTINGS, &of_policy, ""];
-        let offered = suffixes.map(|suffix| format!("{prefix}{suffix}").into_bytes()).into();
+        let offered = vec![replica_name(chain, FIRST)];
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
         Self { offered, settings: Arc::new(settings), compared: Compared::All, epochs: None }
     }
@@ -156,26 +136,16 @@ impl LinkProtocol {
         link: &mut (impl AsyncRead + AsyncWrite + Unpin),
         dials: bool,
     ) -> io::Result<()> {
-        match self.offered.iter().position(|name| agreed.as_ref() == Some(name)) {
-            Some(position) if self.compares_settings(&self.offered[position]) => {
-                settings::compare(
-                    link,
-                    &self.settings,
-                    self.compared,
-                    self.epochs.as_deref().zip(peer),
-                    dials,
-                )
-                .await
-            }
-            Some(position) if position + 1 < self.offered.len() => Ok(()),
-            Some(_) => Err(io::Error::other(OtherPolicy(None))),
-            None => Err(io::Error::other("the peer uses another chain or link version")),
+        if !agreed.is_some_and(|name| self.offered.contains(&name)) {
+            return Err(io::Error::other(OTHER_PROTOCOL));
         }
+        let epochs = self.epochs.as_deref().zip(peer);
+        settings::compare(link, &self.settings, self.compared, epochs, dials).await
     }
+}
 
-    fn compares_settings(&self, name: &[u8]) -> bool {
-        !matches!(self.compared, Compared::All) || name.ends_with(SETTINGS.as_bytes())
-    }
+fn replica_name(chain: Chain, suffix: &str) -> Vec<u8> {
+    format!("quorate-replica/{LINK_VERSION}/{chain}{suffix}").into_bytes()
 }
 
 /// This process's side of every handshake.
@@ -251,7 +221,7 @@ impl Identity {
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(self.key.clone())));
         let (mut replicas, sequencers) = (self.protocol.clone(), self.sequencer_protocol(compared));
-        replicas.offered.insert(0, self.bulk_name());
+        replicas.offered.insert(0, replica_name(self.chain, BULK));
         config.alpn_protocols = [&replicas.offered[..], &sequencers.offered].concat();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -274,12 +244,8 @@ impl Identity {
     pub(super) fn bulk_connector(&self, key: PublicKey) -> Result<Connector, Error> {
         self.connector_for(
             key,
-            LinkProtocol { offered: vec![self.bulk_name()], ..self.protocol.clone() },
+            LinkProtocol { offered: vec![replica_name(self.chain, BULK)], ..self.protocol.clone() },
         )
-    }
-
-    fn bulk_name(&self) -> Vec<u8> {
-        format!("quorate-replica/{LINK_VERSION}/{}{BULK}", self.chain).into_bytes()
     }
 
     /// Builds a sequencer's connector for the replica that holds `key`.
@@ -347,7 +313,7 @@ impl Acceptor {
         &self,
         stream: TcpStream,
     ) -> io::Result<(Dialler, server::TlsStream<TcpStream>)> {
-        let mut stream = self.tls.accept(stream).await?;
+        let mut stream = self.tls.accept(stream).await.map_err(explain)?;
         let agreed = Agreed::of(stream.get_ref().1);
         let dialler = self.diallers.iter().find(|(_, known)| Some(*known) == agreed.peer);
         let Some((peer, _)) = dialler else {
@@ -394,33 +360,8 @@ impl Connector {
     ) -> io::Result<client::TlsStream<TcpStream>> {
         // The name is neither sent nor checked. Only the key is.
         let name = ServerName::try_from("replica.invalid").map_err(io::Error::other)?;
-        self.tls.connect(name, stream).await
+        self.tls.connect(name, stream).await.map_err(explain)
     }
-}
-
-/// Whether the peer of a link orders requests whose `Idempotency-Key` has no quotes.
-pub(super) fn takes_bare_keys(link: &client::TlsStream<TcpStream>) -> bool {
-    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(BARE_KEYS.as_bytes()))
-}
-
-/// Whether the peer knows messages about reads. An earlier release would close the link.
-pub(super) fn takes_reads(link: &client::TlsStream<TcpStream>) -> bool {
-    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(READS.as_bytes()))
-}
-
-/// Whether the peer reads approvals of a change of members.
-pub(super) fn takes_approvals(link: &client::TlsStream<TcpStream>) -> bool {
-    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(MEMBERS.as_bytes()))
-}
-
-/// Whether the peer lets requests wait for a proposer's budget.
-pub(super) fn tolerates_queues(link: &client::TlsStream<TcpStream>) -> bool {
-    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(QUEUES.as_bytes()))
-}
-
-/// Whether the peer knows the frames about versions and about erasure.
-pub(super) fn takes_versions(link: &client::TlsStream<TcpStream>) -> bool {
-    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(VERSIONS.as_bytes()))
 }
 
 /// Whether this is the peer's second connection.
@@ -526,11 +467,11 @@ mod fixtures {
     use super::*;
 
     impl Identity {
-        /// Creates the identity of an earlier release, which names only the policy.
-        pub(crate) fn released(chain: Chain, policy: &Digest, key: &SecretKey) -> Self {
+        /// Creates the identity of a release before 0.8.0.
+        pub(crate) fn outdated(chain: Chain, policy: &Digest, key: &SecretKey) -> Self {
             let settings = SharedSettings::default();
             let mut identity = Self::new(chain, policy, settings, key).expect("a key");
-            identity.protocol.offered.retain(|name| !name.ends_with(SETTINGS.as_bytes()));
+            identity.protocol.offered = vec![replica_name(chain, "/settings")];
             identity
         }
 

@@ -82,10 +82,6 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
         Ok(())
     }
 
-    fn release(&self, peer: ReplicaId, tolerates_queues: bool) {
-        self.inbox.notify(Notice::PeerRelease { peer, tolerates_queues });
-    }
-
     fn round_trip(&self, peer: ReplicaId, time: Duration) {
         if self.status.reachability.is_member(peer) {
             self.inbox.notify(Notice::RoundTrip { peer, time });

@@ -49,8 +49,7 @@ impl SecretCopies {
             });
             for hash in locked(&self.wanted).iter() {
                 let request = Bytes::from([REQUEST, hash.as_bytes()].concat());
-                let peers = links.states().filter(|it| it.up && it.takes_approvals);
-                peers.for_each(|it| links.send(it.peer, request.clone()));
+                links.linked().for_each(|peer| links.send(peer, request.clone()));
             }
             tokio::time::sleep(Duration::from_millis(RETRY_INTERVAL_MS)).await;
         }

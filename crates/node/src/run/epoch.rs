@@ -171,7 +171,6 @@ impl RunningEpoch {
             replica,
             inbox: Arc::clone(&node.inbox),
             carrier: Arc::clone(&node.carrier),
-            links: node.links.clone(),
             barrier: start_barrier(wal, outlet, recovered.lost)?,
             verifier: verifier(&membership)?,
             domain: trust.domain,

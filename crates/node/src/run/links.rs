@@ -104,8 +104,8 @@ pub(super) fn start_links(
 /// Tells the other members after how many days this one erases requests. Never returns.
 async fn state_deadline(days: u64, links: Links) {
     loop {
-        for link in links.states().filter(|link| link.up && link.takes_versions) {
-            links.send(link.peer, deadlines::frame(days).into());
+        for peer in links.linked() {
+            links.send(peer, deadlines::frame(days).into());
         }
         tokio::time::sleep(deadlines::PERIOD).await;
     }

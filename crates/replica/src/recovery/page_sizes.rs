@@ -23,30 +23,24 @@ struct Transfer {
     bytes: usize,
 }
 
+/// Returns the most items for a request. A peer that lags by more than `snapshot_lag` only stores
+/// them, so round trips would take most of its time.
+pub(super) fn items(request: &Sync, snapshot_lag: u64) -> usize {
+    if let Sync::AskPage { from, size } | Sync::AskEntries { from, size } = request
+        && size.saturating_sub(from.0) > snapshot_lag
+    {
+        LONG_PAGE_ITEMS_MAX
+    } else {
+        PAGE_ITEMS_MAX
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct PageSizes {
     transfers: BTreeMap<ReplicaId, Transfer>,
-    takes_long_pages: BTreeMap<ReplicaId, bool>,
 }
 
 impl PageSizes {
-    pub(super) fn on_peer_release(&mut self, peer: ReplicaId, takes_long_pages: bool) {
-        self.takes_long_pages.insert(peer, takes_long_pages);
-    }
-
-    /// Returns the most items for a request. A peer that lags by more than `snapshot_lag` only
-    /// stores them, so round trips would take most of its time.
-    pub(super) fn items(&self, peer: ReplicaId, request: &Sync, snapshot_lag: u64) -> usize {
-        if let Sync::AskPage { from, size } | Sync::AskEntries { from, size } = request
-            && size.saturating_sub(from.0) > snapshot_lag
-            && self.takes_long_pages.get(&peer) == Some(&true)
-        {
-            LONG_PAGE_ITEMS_MAX
-        } else {
-            PAGE_ITEMS_MAX
-        }
-    }
-
     /// Notes a peer's request, and returns the size of its page.
     pub(super) fn next(&mut self, now: Time, peer: ReplicaId) -> usize {
         let mut next = Transfer { asked_at: now, quickest: Duration::MAX, bytes: PAGE_BYTES_MIN };
@@ -91,18 +85,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_peer_that_announces_them_and_lags_far_gets_long_pages() {
-        let mut sizes = PageSizes::default();
-        for (peer, announces) in [(1, true), (2, true), (2, false)] {
-            sizes.on_peer_release(ReplicaId(peer), announces);
-        }
-        let is_long = |(peer, size)| {
-            let request = Sync::AskPage { from: quorate_types::Index(1), size };
-            sizes.items(ReplicaId(peer), &request, 900) > PAGE_ITEMS_MAX
+    fn only_a_peer_that_lags_far_gets_long_pages() {
+        let is_long = |size| {
+            items(&Sync::AskPage { from: quorate_types::Index(1), size }, 900) > PAGE_ITEMS_MAX
         };
-        assert_eq!(
-            [(1, 902), (1, 901), (2, 902), (3, 902)].map(is_long),
-            [true, false, false, false]
-        );
+        assert_eq!([902, 901].map(is_long), [true, false]);
     }
 }

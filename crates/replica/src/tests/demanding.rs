@@ -169,25 +169,21 @@ fn a_primary_that_orders_no_no_ops_for_a_rejoining_replica_is_suspected() {
 }
 
 #[test]
-fn a_proposer_has_a_budget_unless_more_than_f_peers_run_an_older_release() {
-    for (older, proposed) in [(1, 1), (2, 5)] {
-        let config = Arc::new(config());
-        let log = Log::new(config.clone(), Box::new(Kv), cosigner(0), verifier());
-        let facts = Facts { log: &log, unreachable: &BTreeSet::new(), votes: true };
-        let mut demand = Demand::new(config);
-        let out = &mut Effects::new();
-        demand.enter(Time(1), View(0), ReplicaId(0), ReplicaId(0), true, out);
-        (1..4).for_each(|peer| demand.on_peer_release(ReplicaId(peer), peer > older));
-        let large = |number| Asked {
-            request: Arc::new(put(number, "a", &"v".repeat(15_000))),
-            since: Index(0),
-        };
-        demand.on_forward(Time(1), ReplicaId(2), (1..=5).map(large).collect(), facts, out);
-        demand.set_room(8);
-        let batch =
-            demand.next_batch(quorate_types::Moment { now: Time(1), clock: GENESIS }, false);
-        assert_eq!(batch.unwrap().items.len(), proposed);
-    }
+fn a_proposer_has_a_budget() {
+    let config = Arc::new(config());
+    let log = Log::new(config.clone(), Box::new(Kv), cosigner(0), verifier());
+    let facts = Facts { log: &log, unreachable: &BTreeSet::new(), votes: true };
+    let mut demand = Demand::new(config);
+    let out = &mut Effects::new();
+    demand.enter(Time(1), View(0), ReplicaId(0), ReplicaId(0), true, out);
+    let large = |number| Asked {
+        request: Arc::new(put(number, "a", &"v".repeat(15_000))),
+        since: Index(0),
+    };
+    demand.on_forward(Time(1), ReplicaId(2), (1..=5).map(large).collect(), facts, out);
+    demand.set_room(8);
+    let batch = demand.next_batch(quorate_types::Moment { now: Time(1), clock: GENESIS }, false);
+    assert_eq!(batch.unwrap().items.len(), 1);
 }
 
 #[test]

@@ -278,9 +278,6 @@ impl Process {
             process.end(Action::Die, actions);
         } else {
             process.handle(now, Input::Start(Box::new(recovered)), actions);
-            for peer in cluster.committee.replicas().filter(|peer| *peer != me) {
-                process.handle(now, Input::PeerRelease { peer, tolerates_queues: true }, actions);
-            }
         }
         Ok(process)
     }

@@ -275,9 +275,6 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "call-differs":
         "The proof holds, but it is for another call or another destination. Check that --to is \
          the URL that the caller's operators agreed on. Otherwise, the call was altered.";
-    "members-unsupported":
-        "Up to 0.5.0, members cannot change with `counter_socket`. Upgrade the replica and its \
-         counter.";
     "members-needs-upgrade":
         "A replica runs a release that cannot change members. Upgrade it. If the proposal \
          removes it, stop it instead.";

@@ -8,8 +8,8 @@ use quorate_config::{Config, Member};
 use quorate_crypto::{Cosigner, ReplicaKeys, counter::CounterBackend as _};
 use quorate_gateway::{Audience, codes};
 use quorate_host::InstanceState;
-use quorate_replica::epochs::approval::{is_quorum, required_members};
-use quorate_types::{PublicKey, Refusal, ReplicaId, Signature, Tally};
+use quorate_replica::epochs::approval::is_quorum;
+use quorate_types::{PublicKey, Refusal, Signature};
 use std::time::Duration;
 use tokio::{runtime::Handle, time::timeout};
 
@@ -24,32 +24,6 @@ impl Node {
             return Some(codes::NOT_READY.refusal(detail));
         }
         self.replies.final_refusal().filter(|it| it.code == codes::RETIRED.name).cloned()
-    }
-
-    pub(super) fn outdated_peers(&self) -> impl Iterator<Item = ReplicaId> {
-        self.links.states().filter(|it| it.up && !it.takes_approvals).map(|it| it.peer)
-    }
-
-    /// An earlier release would go on past the end slot, and so counts as faulty. Up to f that need
-    /// not be ready are tolerated, or they would have a veto.
-    pub(super) fn check_releases(&self, after: &Config) -> Result<(), Refusal> {
-        let (outdated, required) =
-            (Vec::from_iter(self.outdated_peers()), required_members(after.policy()));
-        let needed = after.members().iter().filter(|it| required.contains(&it.id));
-        let are_too_many =
-            Tally::of(self.config.committee(), outdated.iter().copied()).has_correct_in_any_site();
-        let mut needed = needed.filter_map(|it| Some(self.config.predecessor(it)?.id));
-        match needed
-            .find(|it| outdated.contains(it))
-            .or(outdated.last().copied().filter(|_| are_too_many))
-        {
-            Some(id) => Err(Refusal::new(
-                409,
-                "members-needs-upgrade",
-                format!("{id} runs an earlier release; upgrade it first"),
-            )),
-            None => Ok(()),
-        }
     }
 
     /// `earlier_size` is the size of the certified log a moment ago.

@@ -10,8 +10,6 @@ use std::sync::Arc;
 /// What a node finds when it checks a proposal, and itself.
 pub(super) enum Finding {
     Invalid(Refusal),
-    /// A peer runs a release that cannot follow.
-    NeedsUpgrade(Refusal),
     NotReady(Refusal),
     Ready(NextKeys),
 }
@@ -34,9 +32,7 @@ pub(super) struct Review {
 impl Finding {
     pub(super) fn obstacle(&self) -> Option<&Refusal> {
         match self {
-            Self::Invalid(reason) | Self::NeedsUpgrade(reason) | Self::NotReady(reason) => {
-                Some(reason)
-            }
+            Self::Invalid(reason) | Self::NotReady(reason) => Some(reason),
             Self::Ready(_) => None,
         }
     }
@@ -50,7 +46,7 @@ pub(super) fn decide(
 ) -> (Stance, Vec<Peer>) {
     let (mut stance, mut linked) = (Stance::default(), Vec::new());
     for Review { next, is_accepted, learners, finding } in reviews {
-        if matches!(finding, Finding::Invalid(_) | Finding::NeedsUpgrade(_)) {
+        if matches!(finding, Finding::Invalid(_)) {
             continue;
         }
         if own == Some(&next) {
@@ -94,7 +90,6 @@ mod tests {
         let reason = || Refusal::new(409, "not-ready", "");
         for (finding, is_accepted, is_learner, expected) in [
             (Finding::Invalid(reason()), true, false, [false; 3]),
-            (Finding::NeedsUpgrade(reason()), true, false, [false; 3]),
             (Finding::NotReady(reason()), true, false, [true, true, false]),
             (ready(), false, false, [true, false, false]),
             (ready(), true, false, [true; 3]),

@@ -104,8 +104,7 @@ impl FetchDriver {
         }
         let wants_name = self.lacks_first_name && self.failure.is_none();
         let wanted = piece.map(Wanted::Piece).or(wants_name.then_some(Wanted::FirstName));
-        let linked = self.links.states().filter(|link| link.up && link.takes_versions);
-        let up = linked.map(|link| link.peer).collect();
+        let up = self.links.linked().collect();
         let room = if wanted.is_some() { instance.disk.spare_bytes() } else { 0 };
         self.handle(VersionInput::Tick { wanted, up, room }).await;
         let progress = self.fetch.progress(self.now());
