@@ -50,11 +50,13 @@ def measure(
 ) -> dict[str, Any]:
     load = f"--connections {connections} --payload {options.payload} --keys 20"
     load += f" --warm-up {options.warm_up}s --duration {options.seconds}s"
+    if options.layer2:
+        load += " --soft --policy cluster/r0/policy.txt"
     began = time.monotonic()
     sent_before = network.sent_bytes()
     processor_before = processor_seconds(cluster)
     view_before, entries_before = plan.progress()
-    report = run_load(options.binary, plan.targets(), load + " --soft" * options.layer2)
+    report = run_load(options.binary, plan.targets(), load)
     seconds = time.monotonic() - began
     view, entries = plan.progress()
     sent = zip(network.sent_bytes(), sent_before, strict=True)
