@@ -171,6 +171,7 @@ async function redirected(call, url, status, previous) {
   // Each key derives from the one before, so repeating the first request repeats no later write.
   const key = headerOf(previous.request, "idempotency-key").replace(/^"(.*)"$/, "$1");
   const derived = await steps.sha256(steps.ascii(`quorate-redirect/1\n${key}`));
-  fields.push(["idempotency-key", `"${steps.hex(derived.subarray(0, 16))}"`]);
+  const prefix = key.startsWith("secret-") ? "secret-" : "";
+  fields.push(["idempotency-key", `"${prefix}${steps.hex(derived.subarray(0, 16))}"`]);
   return next;
 }

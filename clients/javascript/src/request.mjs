@@ -126,7 +126,8 @@ export function prepare({ method, url, fields, body }, waitsForFinal, asksForInl
   return { method, ...target, fields: Object.entries(headers), body };
 }
 
-const newKey = () => `"${steps.hex(crypto.getRandomValues(new Uint8Array(16)))}"`;
+/** The prefix tells gateways that only this client can know the key. */
+const newKey = () => `"secret-${steps.hex(crypto.getRandomValues(new Uint8Array(16)))}"`;
 
 /** @type {(request: SentRequest) => SentRequest} */
 export function withNewKey(request) {

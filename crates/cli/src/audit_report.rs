@@ -169,7 +169,7 @@ fn describe(beginning: Beginning) -> String {
     match beginning {
         Beginning::FirstVersion(version) => format!(
             "no entry names the first version, {version}; compare it with \
-             `copy.rules.first_version` in the status of f + 1 gateways"
+             `copy.rules.first_version` in the status that f + 1 operators get"
         ),
         Beginning::SignedState { next, missing_from: None } => format!(
             "the log is pruned or its first version is missing, so the execution began at entry \

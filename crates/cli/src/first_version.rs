@@ -47,20 +47,21 @@ pub(crate) fn hash(command: &str, files: Option<&Path>) -> Result<VersionHashes,
 /// Compares with what a gateway's status says. That is unproven, so it only prevents accidents.
 pub(crate) fn with_gateway(own: VersionHashes, rules: Option<ProgramRules>) -> Comparison {
     let parse = |text: Option<String>| quorate_host::program::parse_digest(&text?);
-    let named = rules.and_then(|rules| parse(rules.first_version).zip(parse(rules.first_files)));
-    let Some((version, files)) = named else {
-        return Comparison::Unclear(format!(
-            "the gateway names no first version to compare with yours, {}",
-            own.version
-        ));
-    };
-    let both = format!("the cluster's first version is {version}, but yours is {}", own.version);
-    if version == own.version {
-        Comparison::Equal
-    } else if files == own.files {
-        Comparison::Unclear(format!("{both}, with the same files and another command line"))
-    } else {
-        Comparison::Different(format!("{both}, with other files"))
+    let (version, files) = rules.map(|rules| (rules.first_version, rules.first_files)).unzip();
+    let yours = format!("your first version is {}", own.version);
+    match [version, files].map(|hash| parse(hash?)) {
+        [Some(version), _] if version == own.version => Comparison::Equal,
+        [_, Some(files)] if files != own.files => {
+            Comparison::Different(format!("{yours}, but the cluster's has other files"))
+        }
+        [Some(version), _] => Comparison::Unclear(format!(
+            "{yours}, but the cluster's is {version}, with another command line"
+        )),
+        [None, _] => Comparison::Unclear(format!(
+            "{yours}. Gateways keep its hash private, so compare it with `copy.rules.first_version` \
+             in another operator's `quorate status --output json`. With another command line or \
+             other variables, your replica may store other data"
+        )),
     }
 }
 
@@ -165,6 +166,10 @@ mod tests {
         ));
         fs::write(app.path().join("price"), "120").unwrap();
         assert!(matches!(compare("run"), Different(_)));
+        let public = serde_json::json!({ "agree": [], "warnings": [], "first_files": files });
+        let in_public = |own| with_gateway(own, serde_json::from_value(public.clone()).ok());
+        assert!(matches!(in_public(first), Unclear(text) if text.contains(&version)));
+        assert!(matches!(in_public(hash("run", Some(app.path())).unwrap()), Different(_)));
     }
 
     #[test]

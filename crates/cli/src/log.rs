@@ -7,6 +7,7 @@ use crate::Failure;
 use std::{
     fs::{File, OpenOptions},
     io::{self, IsTerminal as _, Write},
+    os::unix::fs::OpenOptionsExt as _,
     panic,
     path::{Path, PathBuf},
     sync::{
@@ -98,8 +99,9 @@ fn log_panics() {
     }));
 }
 
-fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+/// A log quotes the program's output, so only its owner may read a new one.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
 /// Handles SIGHUP on a separate thread, so that it works even while the process is busy.

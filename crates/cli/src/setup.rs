@@ -18,8 +18,8 @@ pub(crate) use root::{check_apart, check_root, read_env_file, read_root, warn_of
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use clap::ArgGroup;
 use quorate_config::{
-    AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
-    is_public_development,
+    AnswerRules, ConfigFile, InitError, InstanceTable, create_service, init::ProgramSpec,
+    is_external,
 };
 use quorate_host::program::{EnvFile, FurtherImage, Preamble, Readiness, RootArchive};
 use quorate_protocol::EngineKind;
@@ -398,13 +398,15 @@ pub(crate) fn failure(error: &InitError) -> Failure {
 
 /// The code of the warning that other machines reach a development chain, and its two parts.
 pub(crate) const DEVELOPMENT_PUBLIC: &str = "development-public";
-const PUBLISHES_REQUESTS: &str = "this is a development chain, and a gateway is not local: anybody \
-    can read every request and response there";
+const IS_FOR_DEVELOPMENT: &str = "a gateway is not local, but this is a development chain, whose \
+    name is permanent";
 pub(crate) const END_DEVELOPMENT: &str = "set `development = false` in every member's quorate.toml";
 
 /// Returns that warning, if a configuration needs it.
 pub(crate) fn development_warning(config: &Path, remedy: &str) -> Option<String> {
-    is_public_development(config).then(|| format!("{PUBLISHES_REQUESTS}; for production, {remedy}"))
+    let file = ConfigFile::peek(config)?;
+    let is_public = file.development && !file.publishes_requests();
+    is_public.then(|| format!("{IS_FOR_DEVELOPMENT}; for production, {remedy}"))
 }
 
 /// Prints that warning for a late member, which does not inherit `development = false`.

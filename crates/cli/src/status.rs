@@ -121,8 +121,9 @@ pub(crate) fn acceptances_text(status: &DeploymentStatus) -> String {
     for version in versions {
         let replicas = status.accepted.iter().filter(|it| it.version == *version);
         let replicas: Vec<_> = replicas.map(|it| format!("r{}", it.replica)).collect();
-        let _ =
-            write!(out, "{} by {}; ", version.get(..16).unwrap_or(version), replicas.join(", "));
+        let name =
+            if version.is_empty() { "a version" } else { version.get(..16).unwrap_or(version) };
+        let _ = write!(out, "{name} by {}; ", replicas.join(", "));
     }
     let _ = write!(out, "{} of them are needed", status.needed);
     if let Some(sites) = status.needed_sites {

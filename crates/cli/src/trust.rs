@@ -1,19 +1,20 @@
-//! Chooses what a command trusts. The policy comes from `--policy`, `$QUORATE_POLICY`, a pin, or
-//! first use. Certificate authorities come from `--cacert`, `$SSL_CERT_FILE`, or the system.
+//! Chooses what a command trusts. The policy comes from `--policy`, `$QUORATE_POLICY` or a pin.
+//! Certificate authorities come from `--cacert`, `$SSL_CERT_FILE`, or the system.
 
-use crate::{Console, Exit, Failure};
+use crate::{Exit, Failure};
 use quorate_client::{
-    Authorities, Endpoint, Ground, PinError, Pins, TransportError, TrustError, Trusted,
-    trusted_policy,
+    Authorities, Endpoint, HeldPin, PinError, Pins, TransportError, TrustError, Trusted, Url,
+    served_policy, trusted_policy,
 };
-use quorate_proof::{Policy, PolicyTree, digest_value};
+use quorate_config::Config;
+use quorate_proof::{Policy, PolicyTree};
 use std::path::{Path, PathBuf};
 
 /// The trust options of commands that verify proofs.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct PolicyArgument {
     /// The policy to trust [default: $QUORATE_POLICY, or the policy pinned for the URL's host and
-    /// port, or the one that the gateway serves, which is then pinned]
+    /// port]
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
     /// The certificate authorities to trust for https gateways, in PEM [default: $SSL_CERT_FILE, or
@@ -22,7 +23,7 @@ pub(crate) struct PolicyArgument {
     pub(crate) cacert: Option<PathBuf>,
 }
 
-/// The trust option of commands that never use a pinned or served policy.
+/// The trust option of commands that never use a pinned policy.
 #[derive(clap::Args)]
 pub(crate) struct PolicyFile {
     /// The policy to trust [default: $QUORATE_POLICY]
@@ -74,16 +75,27 @@ impl PolicyArgument {
     }
 
     /// Returns the policy to trust for an endpoint.
-    pub(crate) async fn find(&self, endpoint: &Endpoint) -> Result<Trusted, Failure> {
+    pub(crate) fn find(&self, endpoint: &Endpoint) -> Result<Trusted, Failure> {
         let given = self.given();
         let pins = match &given {
             // A given policy needs no home folder.
             Some(_) => Pins::at(PathBuf::new()),
             None => Pins::of_user().map_err(pin_failure)?,
         };
-        let authorities = self.authorities();
-        let trusted = trusted_policy(given.as_deref(), &pins, endpoint, &authorities).await;
-        trusted.map_err(trust_failure)
+        trusted_policy(given.as_deref(), &pins, endpoint).map_err(trust_failure)
+    }
+
+    /// Like [`Self::find`], for commands that verify nothing. Returns `None` if there is no policy.
+    pub(crate) fn find_if_any(&self, endpoint: &Endpoint) -> Result<Option<Trusted>, Failure> {
+        match self.find(endpoint) {
+            Err(failure) if failure.code == "policy-needed" => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Fetches the policy that a gateway serves. Nothing vouches for it.
+    pub(crate) async fn served(&self, endpoint: &Endpoint) -> Result<Policy, Failure> {
+        served_policy(endpoint, &self.authorities()).await.map_err(trust_failure)
     }
 }
 
@@ -92,30 +104,23 @@ pub(crate) fn read_policy(path: &Path) -> Result<Policy, Failure> {
     quorate_client::read_policy(path).map_err(pin_failure)
 }
 
-/// Pins a policy that was trusted on first use, and tells the user.
-pub(crate) fn pin_on_first_use(
-    trusted: &Trusted,
-    endpoint: &Endpoint,
-    console: &Console,
-) -> Result<(), Failure> {
-    if trusted.ground != Ground::FirstUse {
-        return Ok(());
-    }
-    let pins = Pins::of_user().map_err(pin_failure)?;
-    pins.add(endpoint, &trusted.policy).map_err(pin_failure)?;
-    console.note(format_args!(
-        "note: the policy that {endpoint} serves is now pinned in {}; compare its digest {} with \
-         one from another source",
-        pins.path(endpoint).display(),
-        digest_value(&trusted.policy.digest()),
-    ));
-    Ok(())
+/// Pins a development chain's policy for the URLs of a local gateway, until the result is dropped.
+pub(crate) fn hold_pins(
+    config: &Config,
+    url: &str,
+    port: u16,
+) -> Result<Vec<HeldPin>, Box<dyn std::error::Error>> {
+    let pins = Pins::of_user()?;
+    let urls =
+        [url.to_owned(), format!("localhost:{port}"), format!("{}:{port}", config.file().name)];
+    let hold = |url: &String| Ok(pins.hold(&Url::parse(url)?.endpoint, config.pinned_policy())?);
+    urls.iter().map(hold).collect()
 }
 
 /// Turns an error in a pin or policy file into a failure. An invalid policy gives exit code 3.
 pub(crate) fn pin_failure(error: PinError) -> Failure {
     let failure = match error {
-        PinError::NoText { .. } | PinError::Malformed { .. } | PinError::Changed { .. } => {
+        PinError::NoText { .. } | PinError::Malformed { .. } => {
             Failure::not_verified(error.code(), &error)
         }
         PinError::Io { .. } if error.code() != "policy-file" => {
@@ -135,6 +140,10 @@ pub(crate) fn pin_failure(error: PinError) -> Failure {
 pub(crate) fn trust_failure(error: TrustError) -> Failure {
     match error {
         TrustError::Pin(error) => pin_failure(error),
+        TrustError::Needed(_) => Failure::usage(error.code(), &error).hint(
+            "get policy.txt from the service's operators, and pass it with --policy, or run \
+             `quorate policy pin`; a gateway could serve keys of its own",
+        ),
         error => {
             let exit = if error.is_about_policy() { Exit::NotVerified } else { Exit::Failed };
             let failure = Failure { exit, ..Failure::failed(error.code(), &error) };

@@ -22,10 +22,9 @@ use std::time::Duration;
 pub(crate) struct VerdictReport {
     /// Always true, because a failed verification has no verdict.
     verified: bool,
-    /// `verified`, `verified, not fresh` or `first use`.
+    /// `verified` or `verified, not fresh`.
     verdict: &'static str,
     fresh: bool,
-    first_use: bool,
     signers: usize,
     replicas: usize,
     names: Vec<String>,
@@ -57,24 +56,18 @@ fn fault_model(origin: &str) -> Option<&'static str> {
     Trust::of_origin(origin).filter(|it| *it != Trust::Quorum).map(Trust::name)
 }
 
-fn verdict_text(first_use: bool, fresh: bool) -> &'static str {
-    match (first_use, fresh) {
-        (true, _) => "first use",
-        (false, true) => "verified",
-        (false, false) => "verified, not fresh",
-    }
+fn verdict_text(fresh: bool) -> &'static str {
+    if fresh { "verified" } else { "verified, not fresh" }
 }
 
 impl VerdictReport {
-    /// Describes a verdict under the policy of `origin`. `first_use` means that the policy came
-    /// from the gateway itself.
-    pub(crate) fn new(verdict: &Verdict, origin: &str, first_use: bool) -> Self {
+    /// Describes a verdict under the policy of `origin`.
+    pub(crate) fn new(verdict: &Verdict, origin: &str) -> Self {
         let facts = &verdict.facts;
         Self {
             verified: true,
-            verdict: verdict_text(first_use, verdict.fresh),
+            verdict: verdict_text(verdict.fresh),
             fresh: verdict.fresh,
-            first_use,
             signers: verdict.signers,
             replicas: verdict.replicas,
             names: verdict.names.clone(),
@@ -186,17 +179,16 @@ impl AnyReport {
         policy: &Policy,
         sent: &SentRequest,
         response: &ReceivedResponse,
-        first_use: bool,
     ) -> Result<Self, Failure> {
         let assurance = check_receipt(sent, |sent| Assurance::of_receipt(policy, sent, response))?;
-        Ok(Self::new(&assurance, policy.origin_text(), first_use))
+        Ok(Self::new(&assurance, policy.origin_text()))
     }
 
     /// Describes a proof or a receipt.
-    pub(crate) fn new(assurance: &Assurance, origin: &str, first_use: bool) -> Self {
+    pub(crate) fn new(assurance: &Assurance, origin: &str) -> Self {
         match assurance {
-            Assurance::Proof(it) => Self::Proven(VerdictReport::new(it, origin, first_use)),
-            Assurance::Final(it) => Self::settled(it, origin, first_use),
+            Assurance::Proof(it) => Self::Proven(VerdictReport::new(it, origin)),
+            Assurance::Final(it) => Self::settled(it, origin),
             Assurance::Soft(it) => Self::soft(it, origin),
         }
     }
@@ -204,18 +196,16 @@ impl AnyReport {
     /// Describes the proof of a saved exchange.
     pub(crate) fn of_saved(proof: &SavedProof, origin: &str) -> Self {
         match proof {
-            SavedProof::Exchange(verdict) => {
-                Self::Proven(VerdictReport::new(verdict, origin, false))
-            }
-            SavedProof::Read(verdict) => Self::Read(ReadReport::new(verdict, origin, false)),
-            SavedProof::Final(verdict) => Self::settled(verdict, origin, false),
+            SavedProof::Exchange(verdict) => Self::Proven(VerdictReport::new(verdict, origin)),
+            SavedProof::Read(verdict) => Self::Read(ReadReport::new(verdict, origin)),
+            SavedProof::Final(verdict) => Self::settled(verdict, origin),
             SavedProof::Soft(verdict) => Self::soft(verdict, origin),
         }
     }
 
     /// Describes a final receipt.
-    pub(crate) fn settled(verdict: &FinalVerdict, origin: &str, first_use: bool) -> Self {
-        let report = VerdictReport::new(&verdict.verdict, origin, first_use);
+    pub(crate) fn settled(verdict: &FinalVerdict, origin: &str) -> Self {
+        let report = VerdictReport::new(&verdict.verdict, origin);
         Self::Proven(VerdictReport { position: Some(verdict.place), ..report })
     }
 
@@ -336,26 +326,22 @@ mod tests {
 
     #[test]
     fn a_verdict_is_printed_as_one_line() {
-        let line = |fresh, development, first_use| {
-            VerdictReport::new(&verdict(fresh, development), "o", first_use)
+        let line = |fresh, development| {
+            VerdictReport::new(&verdict(fresh, development), "o")
                 .with_elapsed(Duration::from_micros(6_140))
                 .line()
         };
-        assert_eq!(line(true, false, false), "verified: 3 of 4 replicas, entry 17, 6.1 ms");
+        assert_eq!(line(true, false), "verified: 3 of 4 replicas, entry 17, 6.1 ms");
         assert_eq!(
-            line(true, true, false),
+            line(true, true),
             "verified: 3 of 4 replicas, entry 17, 6.1 ms (development keys)"
         );
-        assert_eq!(
-            line(false, false, false),
-            "verified, not fresh: 3 of 4 replicas, entry 17, 6.1 ms"
-        );
-        assert_eq!(line(true, false, true), "first use: 3 of 4 replicas, entry 17, 6.1 ms");
+        assert_eq!(line(false, false), "verified, not fresh: 3 of 4 replicas, entry 17, 6.1 ms");
     }
 
     #[test]
     fn a_verdict_without_a_duration_prints_none() {
-        let report = VerdictReport::new(&verdict(true, false), "o", false);
+        let report = VerdictReport::new(&verdict(true, false), "o");
         assert_eq!(report.line(), "verified: 3 of 4 replicas, entry 17");
     }
 
@@ -365,7 +351,7 @@ mod tests {
         let policy = crate::trust::read_policy(&dir.join("policy.txt")).unwrap();
         let (mut sent, response) = crate::files::read_saved(&dir).unwrap();
         let failure = |sent: &SentRequest| {
-            let failure = AnyReport::verify_receipt(&policy, sent, &response, false).err().unwrap();
+            let failure = AnyReport::verify_receipt(&policy, sent, &response).err().unwrap();
             assert_eq!(failure.code, "field-unbound");
             failure.message
         };
@@ -382,7 +368,7 @@ mod tests {
             [("bft", None), ("bft/g0", None), ("hybrid", Some("hybrid")), ("ring/g0", Some("ring"))]
         {
             let origin = format!("shop.example/quorate/0123456789abcdef/{end}");
-            let report = VerdictReport::new(&verdict(true, false), &origin, false);
+            let report = VerdictReport::new(&verdict(true, false), &origin);
             assert_eq!(serde_json::json!(report)["fault_model"].as_str(), model);
             assert_eq!(report.line().contains("with trusted counters"), end == "hybrid");
         }

@@ -1,16 +1,18 @@
 //! Idempotency keys and request signing keys.
 
+use quorate_proof::idempotency::SECRET_PREFIX;
 use quorate_types::{PublicKey, Signature};
 use std::{fmt, sync::Arc};
 
-/// Generates an `Idempotency-Key` value of 128 random bits, as a quoted string.
+/// Generates an `Idempotency-Key` value of 128 random bits, as a quoted string. It begins with
+/// `secret-`, so a retry gets the response whatever headers a front end adds.
 ///
 /// # Errors
 /// If the operating system provides no random bytes.
 pub fn idempotency_key() -> Result<String, getrandom::Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;
-    Ok(quoted_key(u128::from_be_bytes(bytes)))
+    Ok(format!("\"{SECRET_PREFIX}{:032x}\"", u128::from_be_bytes(bytes)))
 }
 
 /// Formats 128 bits as a quoted `Idempotency-Key` value.
@@ -60,8 +62,8 @@ mod tests {
     #[test]
     fn a_key_is_a_quoted_string_of_128_bits_and_no_two_are_equal() {
         let (one, two) = (idempotency_key().unwrap(), idempotency_key().unwrap());
-        assert_eq!(one.len(), 34);
-        assert!(one.starts_with('"') && one.ends_with('"'));
+        assert_eq!(one.len(), 41);
+        assert!(one.starts_with("\"secret-") && one.ends_with('"'));
         assert_ne!(one, two);
         assert_eq!(quoted_key(10), "\"0000000000000000000000000000000a\"");
     }

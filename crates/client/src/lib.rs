@@ -2,12 +2,11 @@
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_client::{Authorities, Call, Client, Options, Pins, Url, trusted_policy};
+//! use quorate_client::{Call, Client, Options, Url, read_policy};
 //!
 //! let url = Url::parse("http://127.0.0.1:7400/kv/greeting")?;
-//! let system = Authorities::of_system();
-//! let trusted = trusted_policy(None, &Pins::of_user()?, &url.endpoint, &system).await?;
-//! let client = Client::new(trusted.policy.into(), vec![url.endpoint], Options::default());
+//! let policy = read_policy("policy.txt".as_ref())?;
+//! let client = Client::new(policy.into(), vec![url.endpoint], Options::default());
 //! let answer = client.send(Call::get(url.path, url.query)).await?;
 //! println!("{} replicas agree on status {}", answer.verdict.signers, answer.response.status);
 //! # Ok(()) }

@@ -78,14 +78,6 @@ pub enum PinError {
         /// The parse error.
         source: PolicyError,
     },
-    /// A different policy is already pinned.
-    #[error("a different policy is pinned for {authority}, in {}", path.display())]
-    Changed {
-        /// The host and port that the pin is for.
-        authority: String,
-        /// The pin's file.
-        path: PathBuf,
-    },
 }
 
 impl PinError {
@@ -100,7 +92,6 @@ impl PinError {
             }
             Self::NoText { .. } => "file-encoding",
             Self::Malformed { source, .. } => source.code(),
-            Self::Changed { .. } => "policy-changed",
         }
     }
 }
@@ -151,28 +142,6 @@ impl Pins {
                 Ok(None)
             }
             found => found.map(Some),
-        }
-    }
-
-    /// Pins a policy on first use.
-    ///
-    /// # Errors
-    /// [`PinError::Changed`] if a different policy is already pinned, or [`PinError::Io`].
-    pub fn add(&self, endpoint: &Endpoint, policy: &Policy) -> Result<(), PinError> {
-        let path = self.permanent_path(endpoint);
-        let temporary = self.write_temporary(&path, policy.text())?;
-        // Unlike a rename, a hard link never replaces a pin that another process has just created.
-        let linked = fs::hard_link(&temporary, &path);
-        let _ = fs::remove_file(&temporary);
-        match linked {
-            Ok(()) => self.sync_dir(),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                if read_policy(&path)?.text() == policy.text() {
-                    return Ok(());
-                }
-                Err(PinError::Changed { authority: endpoint.authority().to_owned(), path })
-            }
-            Err(source) => Err(PinError::Io { path, source }),
         }
     }
 
@@ -250,7 +219,7 @@ impl Pins {
         }
     }
 
-    /// Makes a new pin's name durable. A pin lost to a power failure would allow another first use.
+    /// Makes a new pin's name durable.
     fn sync_dir(&self) -> Result<(), PinError> {
         let synced = fs::File::open(&self.dir).and_then(|dir| dir.sync_all());
         synced.map_err(|source| PinError::Io { path: self.dir.clone(), source })
@@ -330,25 +299,10 @@ mod tests {
     }
 
     #[test]
-    fn a_first_use_is_remembered_and_a_change_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let pins = Pins::at(dir.path().join("deep/pins"));
-        let policy = Policy::parse(POLICY).unwrap();
-        assert!(pins.find(&endpoint()).unwrap().is_none());
-        pins.add(&endpoint(), &policy).unwrap();
-        pins.add(&endpoint(), &policy).unwrap();
-        assert_eq!(pins.find(&endpoint()).unwrap().unwrap().text(), POLICY);
-        let changed = pins.add(&endpoint(), &other_policy()).unwrap_err();
-        assert_eq!(changed.code(), "policy-changed");
-        assert_eq!(pins.find(&endpoint()).unwrap().unwrap().text(), POLICY);
-        assert_eq!(fs::read_dir(dir.path().join("deep/pins")).unwrap().count(), 1);
-    }
-
-    #[test]
     fn a_pin_can_be_replaced_and_forgotten() {
         let dir = tempfile::tempdir().unwrap();
         let pins = Pins::at(dir.path());
-        pins.add(&endpoint(), &Policy::parse(POLICY).unwrap()).unwrap();
+        pins.replace(&endpoint(), &Policy::parse(POLICY).unwrap()).unwrap();
         pins.replace(&endpoint(), &other_policy()).unwrap();
         assert_eq!(pins.find(&endpoint()).unwrap().unwrap().text(), other_policy().text());
         assert!(pins.forget(&endpoint()).unwrap());
@@ -360,7 +314,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pins = Pins::at(dir.path());
         let text = |pins: &Pins| pins.find(&endpoint()).unwrap().map(|it| it.text().to_owned());
-        pins.add(&endpoint(), &Policy::parse(POLICY).unwrap()).unwrap();
+        pins.replace(&endpoint(), &Policy::parse(POLICY).unwrap()).unwrap();
         let held = pins.hold(&endpoint(), &other_policy()).unwrap();
         assert_eq!(text(&pins).as_deref(), Some(other_policy().text()));
         // Simulate a crash, which closes the file but does not remove it.

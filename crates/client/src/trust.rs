@@ -30,8 +30,6 @@ pub enum Ground {
     Given(PathBuf),
     /// The policy was pinned for this host and port, in this file.
     Pinned(PathBuf),
-    /// The gateway has just served the policy, and nothing else confirms it (trust on first use).
-    FirstUse,
 }
 
 /// Why no policy is available.
@@ -40,6 +38,9 @@ pub enum TrustError {
     /// A policy file or a pin cannot be used.
     #[error("{0}")]
     Pin(#[from] PinError),
+    /// There is no file and no pin. A faulty gateway could serve keys of its own.
+    #[error("no policy was given, and none is pinned for {0}")]
+    Needed(Endpoint),
     /// The gateway does not serve its policy.
     #[error("{endpoint} does not serve its policy: {reason}")]
     Unserved {
@@ -72,6 +73,7 @@ impl TrustError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Pin(error) => error.code(),
+            Self::Needed(_) => "policy-needed",
             Self::Unserved { .. } => "policy-unserved",
             Self::Transport { source, .. } => source.code(),
             Self::Malformed { source, .. } => source.code(),
@@ -82,39 +84,30 @@ impl TrustError {
     #[must_use]
     pub fn is_about_policy(&self) -> bool {
         match self {
-            Self::Pin(error) => matches!(
-                error,
-                PinError::NoText { .. } | PinError::Malformed { .. } | PinError::Changed { .. }
-            ),
+            Self::Pin(error) => {
+                matches!(error, PinError::NoText { .. } | PinError::Malformed { .. })
+            }
             Self::Malformed { .. } => true,
-            Self::Unserved { .. } | Self::Transport { .. } => false,
+            Self::Needed(_) | Self::Unserved { .. } | Self::Transport { .. } => false,
         }
     }
 }
 
-/// Finds the policy for an endpoint. It uses `file` if given, or else the pin, or else the policy
-/// that the endpoint serves.
-///
-/// This function does not pin a policy on first use. Call [`Pins::add`] after a response has
-/// verified against it.
+/// Finds the policy for an endpoint: `file` if that is given, or else the pin.
 ///
 /// # Errors
-/// [`TrustError`] if the policy cannot be read, fetched or parsed.
-pub async fn trusted_policy(
+/// [`TrustError`] if there is neither, or the policy cannot be read or parsed.
+pub fn trusted_policy(
     file: Option<&Path>,
     pins: &Pins,
     endpoint: &Endpoint,
-    authorities: &Authorities,
 ) -> Result<Trusted, TrustError> {
     if let Some(path) = file {
         let policy = read_policy(path)?;
         return Ok(Trusted { policy, ground: Ground::Given(path.to_owned()) });
     }
-    if let Some(policy) = pins.find(endpoint)? {
-        return Ok(Trusted { policy, ground: Ground::Pinned(pins.path(endpoint)) });
-    }
-    let policy = served_policy(endpoint, authorities).await?;
-    Ok(Trusted { policy, ground: Ground::FirstUse })
+    let policy = pins.find(endpoint)?.ok_or_else(|| TrustError::Needed(endpoint.clone()))?;
+    Ok(Trusted { policy, ground: Ground::Pinned(pins.path(endpoint)) })
 }
 
 /// Fetches the policy that a gateway serves. Nothing proves that it is the right one.

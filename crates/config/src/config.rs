@@ -28,7 +28,7 @@ pub use crate::error::ConfigError;
 pub use bounds::PORT_STEP;
 pub use bounds::body_bytes_max;
 pub use counter::counter_lock_path;
-pub use development::{is_development_name, is_public_development};
+pub use development::is_development_name;
 pub use epochs::MembershipConfig;
 pub use groups::GroupsTable;
 pub use instance::{
@@ -128,8 +128,9 @@ pub struct ConfigFile {
     /// `http://HOST:PORT` of an instance that you run. Shared, except for the address.
     #[serde(default = "default_service")]
     pub service: String,
-    /// Enables fault injection on the operations listener, and makes logged requests and responses
-    /// public. Requires a `name` under `.localhost`.
+    /// Lets the replica's user inject faults, and deploy without a signature. While all gateways
+    /// are local, they also publish the logged requests and responses. Requires a `name` under
+    /// `.localhost`.
     #[serde(default)]
     pub development: bool,
     /// Development only: how long the replica delays what it sends to `wan_peers`, up to 1,000.
@@ -161,9 +162,9 @@ pub struct ConfigFile {
     /// refused; add one with `propose renew --public-url`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_urls: Vec<String>,
-    /// The origins that CORS allows, such as `https://app.example`. Their pages can use their
-    /// visitors' cookies. `*` allows all others, whose pages get only what any client gets.
-    #[serde(default = "default_cors_origins")]
+    /// The origins of other sites whose pages may call the service, with their visitors' cookies,
+    /// such as `https://app.example`. `any` allows every web page, without cookies. `*` is ignored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cors_origins: Vec<String>,
     /// The user that runs the trusted counter. A replica that is not root uses `sudo`.
     pub counter_user: Option<String>,
@@ -376,10 +377,6 @@ fn default_engine() -> String {
 /// Returns the engine of this name, or an error that lists the known ones.
 pub fn engine_named(name: &str) -> Result<EngineKind, ConfigError> {
     EngineKind::from_name(name).ok_or_else(|| ConfigError::UnknownEngine(name.to_owned()))
-}
-
-pub(crate) fn default_cors_origins() -> Vec<String> {
-    vec!["*".to_owned()]
 }
 
 fn default_service() -> String {

@@ -51,6 +51,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -552,7 +553,7 @@ pub(crate) fn config_file(
         sequencers: Vec::new(),
         layer2_rules: None,
         aliases: cluster.aliases.clone(),
-        cors_origins: config::default_cors_origins(),
+        cors_origins: Vec::new(),
         counter_user: None,
         counter_socket: None,
         counter_identity: None,
@@ -778,7 +779,16 @@ fn make_folder(path: &Path) -> Result<(), InitError> {
 }
 
 pub(crate) fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
-    files::write_new(path, text).map_err(|source| match source.kind() {
+    let written = files::write_new(path, text).and_then(|()| {
+        // It has the command line, and the hash of the variables.
+        let is_private = path.ends_with("quorate.toml");
+        if is_private {
+            std::fs::set_permissions(path, PermissionsExt::from_mode(0o600))
+        } else {
+            Ok(())
+        }
+    });
+    written.map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => InitError::Exists(path.to_owned()),
         _ => InitError::Write { path: path.to_owned(), source },
     })

@@ -45,7 +45,7 @@ pub use config::{
     ListenTable, LogTable, MembershipConfig, OrderingTable, OutboxTable, PROGRAM_SERVICE,
     Participation, RestoreMode, START_WAIT_MS_MAX, SequencerTable, ShareVersions, SnapshotsTable,
     TlsTable, WAN_DELAY_MS_MAX, body_bytes_max, chain_limits, counter_lock_path, create_service,
-    engine_named, is_development_name, is_external, is_public_development,
+    engine_named, is_development_name, is_external,
 };
 pub use init::{
     ClusterPlan, CreatedCluster, GroupPlan, InitError, SitePlan, init, init_with_layer2,

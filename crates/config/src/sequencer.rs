@@ -185,7 +185,8 @@ impl SequencerConfig {
                 public_urls: config.public_urls().to_vec(),
                 chain: config.rules(),
                 requests: config.request_rules(),
-                cors_origins: file.cors_origins.clone(),
+                cors_origins: file.allowed_origins(),
+                allows_local_pages: file.publishes_requests(),
                 limits: file.limits.clone(),
                 ..GatewayConfig::new(&file.name)
             },
@@ -225,10 +226,9 @@ impl SequencerConfig {
     }
 
     /// Returns whether the gateway may show what only developers should see.
-    pub fn is_development(&self) -> bool {
-        self.source
-            .as_ref()
-            .map_or(self.policy.is_development(), |config| config.file().development)
+    pub fn publishes_requests(&self) -> bool {
+        let is_local = self.policy.is_development() && self.gateway.ip().is_loopback();
+        self.source.as_ref().map_or(is_local, |config| config.file().publishes_requests())
     }
 
     /// Returns whether the gateway serves plain HTTP beyond loopback. It is never true for a

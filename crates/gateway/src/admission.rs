@@ -25,7 +25,7 @@ use http::{
 };
 use quorate_proof::{
     ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, RequestRules, joined_fields,
-    public_url::FORWARDED, read::READ, split_target,
+    public_url::FORWARDED, read::READ, repeated::is_harmless, split_target,
 };
 use quorate_system::locked;
 use quorate_types::{Refusal, Request, Salt};
@@ -151,7 +151,7 @@ impl Admission {
         };
         let rules = FieldRules { chain: self.chain, coverage: &self.coverage };
         if self.header_filter == HeaderFilter::Covered {
-            let mut additional: BTreeMap<_, _> = additional_headers(headers, rules).collect();
+            let mut additional = additional_headers(headers, rules)?;
             additional.extend(self.forwarded_header(head)?);
             request.fields.extend(additional);
         }
@@ -341,17 +341,22 @@ fn hop_by_hop_test(headers: &HeaderMap) -> impl Fn(&str) -> bool {
     move |name| options.iter().any(|option| name.eq_ignore_ascii_case(option))
 }
 
-/// Returns the headers that the service gets in addition to the covered ones, sorted by name. Drops
-/// values that are not printable ASCII, because a proof cannot bind them.
-fn additional_headers<'a>(
-    headers: &'a HeaderMap,
-    rules: FieldRules<'a>,
-) -> impl Iterator<Item = (String, String)> + use<'a> {
+/// Returns the headers that the service gets in addition to the covered ones. A proof binds only
+/// printable ASCII, so any other value is refused, unless the service cannot miss it.
+fn additional_headers(
+    headers: &HeaderMap,
+    rules: FieldRules<'_>,
+) -> Result<BTreeMap<String, String>, Refusal> {
     let is_hop_by_hop = hop_by_hop_test(headers);
-    let passes = |name: &str| rules.is_further(name) && !is_hop_by_hop(name);
-    let values = headers.iter().filter(|(name, _)| passes(name.as_str()));
-    let values = values.filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
-    joined_fields(values).into_iter()
+    let passes = |(name, value): &(&HeaderName, &HeaderValue)| {
+        let name = name.as_str();
+        rules.is_further(name)
+            && !is_hop_by_hop(name)
+            && (value.to_str().is_ok() || !is_harmless(name))
+    };
+    let values = headers.iter().filter(passes);
+    let values = values.map(|(name, value)| Ok((name.as_str(), ascii_value(name, value)?)));
+    Ok(joined_fields(values.collect::<Result<Vec<_>, Refusal>>()?.into_iter()))
 }
 
 /// Joins the lines of a covered list header (RFC 9110, section 5.3).

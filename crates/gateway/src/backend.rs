@@ -2,6 +2,7 @@
 
 use crate::Status;
 use bytes::Bytes;
+use quorate_proof::repeated::Withheld;
 use quorate_proof::{GroupId, Policy, ReadKind};
 use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
@@ -244,6 +245,19 @@ impl NewVersion {
 
     /// The most bytes of one hint. A Byzantine member chooses what its status shows.
     pub const HINT_BYTES_MAX: usize = 8 << 10;
+}
+
+/// Returns the refusal for a retry that may be another client's request. It names no value.
+#[must_use]
+pub fn withheld_refusal(cause: &Withheld) -> Refusal {
+    let header = match cause {
+        Withheld::Credentials(_first) => "Authorization or Cookie",
+        Withheld::Header(name) => name,
+    };
+    crate::codes::ANSWER_WITHHELD.refusal(format!(
+        "a request with this Idempotency-Key has taken effect, but had another {header}; a retry \
+         must repeat its credentials, unless its random key begins with `secret-`"
+    ))
 }
 
 /// The result of a [`NewVersion`].

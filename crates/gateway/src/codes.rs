@@ -108,8 +108,8 @@ codes! {
         "A header that the proof covers occurs more than once. An exchange has one value per \
          header. Join the values yourself, if the header allows that.";
     FIELD_VALUE = 400 "field-value":
-        "A header that the proof covers has a value that is not printable ASCII. Encode the value \
-         as the header's specification says.";
+        "A header has a value that is not printable ASCII, which no proof can cover. Encode the \
+         value as the header's specification says, or with percent signs.";
     CONTENT_ENCODING = 415 "content-encoding":
         "The request body has an encoding other than gzip. Proofs cover the uncompressed body. \
          Send it uncompressed, or with Content-Encoding: gzip, which the gateway decompresses.";
@@ -281,6 +281,12 @@ codes! {
         "The same request with this Idempotency-Key already took effect, with other credentials. \
          Its response is too long or too old to repeat for these credentials. First-Answer names \
          the entry that has it. Nothing was executed again. This response is ordered and proven.";
+    ANSWER_WITHHELD = 410 "answer-withheld":
+        "A request with this Idempotency-Key has taken effect, and this one was not executed. That \
+         request had other credentials or headers, so it may be another client's, and its response \
+         is not repeated. If it was yours, send the same headers again. Otherwise use a new, \
+         random key. If you begin that with `secret-`, a retry gets the response whatever its \
+         headers are.";
     SIGNATURE_OUTSIDE_WINDOW = 401 "signature-outside-window":
         "The client's signature is valid, but its `created` time is more than 300 s from the \
          replicas' agreed time, or it has expired. Correct the clock, and sign again. If the clock \

@@ -24,10 +24,11 @@ pub struct GatewayConfig {
     pub coverage: Coverage,
     /// The paths of the service that only the replica may call. Clients get 403.
     pub internal_paths: Vec<String>,
-    /// The web origins whose pages may read responses. The default `*` allows all: a page gets
-    /// nothing that another client would not get, and its requests carry no cookies. Those of a
-    /// listed origin may.
+    /// The web origins whose pages may read responses, with their visitors' cookies. `*` allows all
+    /// others without cookies, like those of the public URLs.
     pub cors_origins: Vec<String>,
+    /// Whether pages of the visitor's own machine may read them too, without cookies.
+    pub allows_local_pages: bool,
     /// The limits and timeouts.
     pub limits: Limits,
 }
@@ -48,7 +49,8 @@ impl GatewayConfig {
             requests: RequestRules::None,
             coverage: Coverage::default(),
             internal_paths: Vec::new(),
-            cors_origins: vec!["*".to_owned()],
+            cors_origins: Vec::new(),
+            allows_local_pages: false,
             limits: Limits::default(),
         }
     }

@@ -17,10 +17,12 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use quorate_system::sockets::is_own_client;
 use quorate_types::Refusal;
 use std::{
     convert::Infallible,
     future::poll_fn,
+    net::SocketAddr,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -32,7 +34,9 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
+    sync::OnceCell,
     sync::watch,
+    task::spawn_blocking,
     time::{Instant, sleep_until},
 };
 
@@ -62,11 +66,20 @@ pub(crate) struct Connection {
     /// The bytes that the client has accepted since the watchdog's last check.
     bytes_written: Arc<AtomicUsize>,
     departure: Arc<Departure>,
+    /// The client's address and the listener's.
+    ends: Option<[SocketAddr; 2]>,
+    is_own_client: OnceCell<bool>,
 }
 
 impl Connection {
-    pub(crate) fn new(limits: Arc<Limits>, permit: ConnectionPermit) -> Self {
+    pub(crate) fn new(
+        limits: Arc<Limits>,
+        permit: ConnectionPermit,
+        ends: Option<[SocketAddr; 2]>,
+    ) -> Self {
         Self {
+            ends,
+            is_own_client: OnceCell::new(),
             pending_refusal: PendingRefusal::default(),
             limits,
             permit,
@@ -76,6 +89,14 @@ impl Connection {
             bytes_written: Arc::default(),
             departure: Arc::default(),
         }
+    }
+
+    /// Whether the client is a process of this user, or of root. The kernel's table can be long.
+    pub(crate) async fn has_own_client(&self) -> bool {
+        let Some([client, server]) = self.ends else { return false };
+        let ask =
+            async || spawn_blocking(move || is_own_client(client, server)).await.unwrap_or(false);
+        *self.is_own_client.get_or_init(ask).await
     }
 
     pub(crate) fn has_requests(&self) -> bool {
@@ -383,7 +404,7 @@ mod tests {
     async fn only_a_request_that_has_waited_gives_its_room_up() {
         let (quota, limits) = (Arc::new(Quota::default()), Arc::new(Limits::default()));
         let permit = quota.connect([10, 0, 0, 1].into(), &limits).unwrap();
-        let mut request = Arc::new(Connection::new(limits, permit)).start_request().unwrap();
+        let mut request = Arc::new(Connection::new(limits, permit, None)).start_request().unwrap();
         request.wait_for(async {}).await.unwrap();
         assert_eq!((quota.in_flight(), quota.waits()), (1, 0));
         request.wait_for(tokio::task::yield_now()).await.unwrap();

@@ -1,6 +1,8 @@
 //! The rules for web pages from other origins (CORS, in the Fetch standard).
 //!
-//! A page of a listed origin may send its visitor's cookies. `*` allows all others without them.
+//! A page of a listed origin may send its visitor's cookies. The service's own pages may call every
+//! member's gateway, but without cookies, because each member controls what its origin serves. `*`
+//! allows all others likewise.
 
 use crate::GatewayConfig;
 use http::{
@@ -11,7 +13,12 @@ use http::{
         ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS, ORIGIN, SET_COOKIE, VARY,
     },
 };
-use quorate_proof::ChainRules;
+use quorate_proof::{ChainRules, PublicUrl};
+use quorate_system::locked;
+use std::{net::IpAddr, sync::Mutex};
+
+/// How many refused origins are logged.
+const LOGGED_MAX: usize = 8;
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Access {
@@ -24,6 +31,11 @@ enum Access {
 pub(crate) struct Cors {
     listed: Vec<HeaderValue>,
     allows_all: bool,
+    allows_local: bool,
+    public_urls: Mutex<Vec<PublicUrl>>,
+    /// The hosts whose pages need no CORS at this gateway.
+    aliases: Vec<String>,
+    logged: Mutex<Vec<HeaderValue>>,
     /// Whether headers outside the two lists reach the service and the client too.
     passes_all_headers: bool,
     /// The request headers that a page may set.
@@ -46,6 +58,10 @@ impl Cors {
         Self {
             listed: listed.filter_map(|origin| HeaderValue::from_str(origin).ok()).collect(),
             allows_all: config.cors_origins.iter().any(|origin| origin == "*"),
+            allows_local: config.allows_local_pages,
+            public_urls: config.public_urls.clone().into(),
+            aliases: config.aliases.clone(),
+            logged: Mutex::default(),
             passes_all_headers: wildcard.is_some(),
             allowed_headers: header_list(settable.chain([own_request]).chain(wildcard)),
             exposed_headers: header_list(readable.chain([own_response]).chain(wildcard)),
@@ -54,7 +70,32 @@ impl Cors {
 
     /// Returns whether pages of this origin may read responses.
     pub(crate) fn allows(&self, origin: &HeaderValue) -> bool {
-        self.allows_all || self.listed.contains(origin)
+        self.allows_all || self.listed.contains(origin) || self.is_own(origin)
+    }
+
+    pub(crate) fn set_public_urls(&self, urls: Vec<PublicUrl>) {
+        *locked(&self.public_urls) = urls;
+    }
+
+    fn is_own(&self, origin: &HeaderValue) -> bool {
+        url_of(origin).is_some_and(|url| {
+            self.allows_local && is_local(&url) || locked(&self.public_urls).contains(&url)
+        })
+    }
+
+    /// A browser shows its user only a network error.
+    fn log_refusal(&self, origin: &HeaderValue) {
+        let Some(url) = url_of(origin) else { return };
+        let mut logged = locked(&self.logged);
+        let is_alias = self.aliases.iter().any(|alias| url.is_host(alias));
+        if logged.len() < LOGGED_MAX && !logged.contains(origin) && !is_alias {
+            logged.push(origin.clone());
+            tracing::info!(
+                ?origin,
+                "a page of this origin may not read responses; if it is yours, list it in \
+                 `cors_origins`, or with --origin at a proxy"
+            );
+        }
     }
 
     /// Adds the headers that let a page read the response.
@@ -95,10 +136,15 @@ impl Cors {
             headers.entry(VARY).or_insert_with(|| HeaderValue::from(ORIGIN));
         }
         let Some(origin) = origin.filter(|origin| self.listed.contains(origin)) else {
-            if !self.allows_all {
-                return Access::None;
-            }
-            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+            let allowed = match origin {
+                _ if self.allows_all => HeaderValue::from_static("*"),
+                Some(origin) if self.is_own(origin) => origin.clone(),
+                _ => {
+                    origin.inspect(|origin| self.log_refusal(origin));
+                    return Access::None;
+                }
+            };
+            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
             return Access::WithoutCookies;
         };
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
@@ -109,6 +155,16 @@ impl Cors {
         headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         Access::WithCookies
     }
+}
+
+fn url_of(origin: &HeaderValue) -> Option<PublicUrl> {
+    PublicUrl::parse(origin.to_str().ok()?)
+}
+
+fn is_local(url: &PublicUrl) -> bool {
+    let host = url.authority.strip_suffix(&format!(":{}", url.port())).unwrap_or(&url.authority);
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || host.ends_with(".localhost") || address.is_ok_and(|it| it.is_loopback())
 }
 
 /// Joins header names into one value. Covered names are tokens, so the value is valid.
@@ -164,6 +220,26 @@ mod tests {
                 assert_eq!(response.contains_key(VARY), list != ["*"]);
             }
         }
+    }
+
+    #[test]
+    fn by_default_only_the_services_own_pages_may_read_and_they_get_no_cookies() {
+        let origins = ["https://shop.example", "http://shop.example", APP, "http://[::1]:5173"];
+        let allowed = |cors: &Cors| {
+            origins.map(|origin| {
+                let mut response = HeaderMap::new();
+                cors.write(&mut response, Some(&HeaderValue::from_static(origin)));
+                assert!(!response.contains_key(ACCESS_CONTROL_ALLOW_CREDENTIALS));
+                response.get(ACCESS_CONTROL_ALLOW_ORIGIN).is_some_and(|named| named == origin)
+            })
+        };
+        let url = |text| PublicUrl::parse(text).unwrap();
+        let public_urls = vec![url("https://shop.example:443")];
+        let config = GatewayConfig { public_urls, ..GatewayConfig::new("shop.example") };
+        assert_eq!(allowed(&Cors::new(&config)), [true, false, false, false]);
+        let cors = Cors::new(&GatewayConfig { allows_local_pages: true, ..config });
+        cors.set_public_urls(vec![url(APP)]);
+        assert_eq!(allowed(&cors), [false, false, true, true]);
     }
 
     #[test]

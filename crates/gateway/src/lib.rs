@@ -72,7 +72,7 @@ mod well_known;
 pub use admission::CLIENT_HOST;
 pub use backend::{
     Backend, NewAcceptance, NewVersion, RecordedAcceptance, Rehearsal, RemovedFiles, Resource,
-    ResourceBody, StagedVersion, TimedResponse, Timing, UnusedStart,
+    ResourceBody, StagedVersion, TimedResponse, Timing, UnusedStart, withheld_refusal,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;
@@ -90,10 +90,10 @@ pub use relay::{Relay, Relayed, Upstream};
 pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
 pub use status::{
     AcceptedVersion, AnswerStatus, Audience, DeploymentStatus, DestinationStatus, DifferenceStatus,
-    DivergentReplica, GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status,
-    LogStatus, OutboxStatus, PeerStatus, Problem, ProgramRules, ProgramWarning, SandboxGap,
-    SandboxStatus, SequencerDifference, SequencerInstance, SequencerReport, SequencerStatus,
-    SiteStatus, Status,
+    DivergentReplica, GroupGateways, HIDDEN_VARIABLES, InstanceStatus, LaneSummary, LastHead,
+    Layer2Status, LogStatus, OutboxStatus, PeerStatus, Problem, ProgramRules, ProgramWarning,
+    SandboxGap, SandboxStatus, SequencerDifference, SequencerInstance, SequencerReport,
+    SequencerStatus, SiteStatus, Status, hide_variables,
 };
 pub use tls::{Tls, TlsError, TlsFiles};
 pub use well_known::PUBLIC_URLS;

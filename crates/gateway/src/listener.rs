@@ -96,6 +96,7 @@ impl<H: Handler> Listener<H> {
 
     /// Replaces the public URLs, which grow when members change.
     pub fn set_public_urls(&self, urls: Vec<PublicUrl>) {
+        self.0.frontend.writer.cors.set_public_urls(urls.clone());
         *locked(&self.0.frontend.admission.public_urls) = urls;
     }
 

@@ -3,16 +3,17 @@
 //!
 //! For `/ui`, it also serves the policy and the log, which are public.
 //!
-//! It listens on loopback by default, and has no authentication. It refuses changes that a web page
-//! could have requested: those with an `Origin`, or whose `Host` is a domain other than
-//! `localhost`. The second check prevents DNS rebinding.
+//! It listens on loopback by default. A request is the *operator's* if a process of the replica's
+//! user or of root has sent it, and no web page could have: it has no `Origin`, and its `Host` is
+//! no domain other than `localhost`, which prevents DNS rebinding. Everybody else reads what the
+//! public reads, and needs a signature for every change.
 
 mod sequencer;
 
 pub use sequencer::{SequencerOperations, serve_sequencer_operations};
 
 use crate::{
-    Status,
+    Audience, Status,
     backend::{
         NewAcceptance, NewVersion, RecordedAcceptance, Resource, ResourceBody, StagedVersion,
     },
@@ -27,7 +28,7 @@ use crate::{
     well_known::{PREFIX, Page},
 };
 use axum::{
-    Router,
+    Extension, Router,
     body::{Body, Bytes, to_bytes},
     extract::{Path, Request, State},
     http::{HeaderValue, Method, StatusCode, header},
@@ -48,13 +49,13 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// A [`Refusal`] (503) with the reason.
-    fn ready(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
+    fn ready(&self, audience: Audience) -> impl Future<Output = Result<(), Refusal>> + Send;
 
     /// Returns all metrics in the Prometheus text format.
     fn metrics_text(&self) -> String;
 
     /// Returns the replica's status.
-    fn status(&self) -> impl Future<Output = Status> + Send;
+    fn status(&self, audience: Audience) -> impl Future<Output = Status> + Send;
 
     /// Reads a resource that the replica publishes.
     ///
@@ -78,6 +79,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     fn deploy(
         &self,
         version: NewVersion,
+        _sender: Audience,
     ) -> impl Future<Output = Result<StagedVersion, Refusal>> + Send {
         let run = version.run;
         async move { Err(codes::NOT_FOUND.refusal(format!("this node cannot deploy `{run}`"))) }
@@ -90,6 +92,7 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
     fn accept(
         &self,
         _acceptance: NewAcceptance,
+        _sender: Audience,
     ) -> impl Future<Output = Result<RecordedAcceptance, Refusal>> + Send {
         async { Err(codes::NOT_FOUND.refusal("this node replays no log")) }
     }
@@ -147,7 +150,7 @@ async fn serve(
 }
 
 /// Returns the routes of the operations listener.
-pub fn router<B: OperationsBackend>(backend: B) -> Router {
+fn router<B: OperationsBackend>(backend: B) -> Router {
     let routes = Router::new()
         .route("/readyz", get(readyz::<B>))
         .route("/metrics", get(metrics::<B>))
@@ -184,7 +187,7 @@ impl Responder for Operations {
     fn respond(
         &self,
         connection: Arc<Connection>,
-        request: http::Request<Incoming>,
+        mut request: http::Request<Incoming>,
     ) -> BoxFuture<'_, Response> {
         Box::pin(async move {
             if let Err(refusal) = connection.pending_refusal.check(request.uri()) {
@@ -192,9 +195,48 @@ impl Responder for Operations {
             }
             // A deployment's rehearsal may take longer than a connection may be idle.
             let _in_progress = connection.keep_open();
+            let is_web_page = may_be_web_page(&request);
+            request.extensions_mut().insert(Sender { connection: connection.clone(), is_web_page });
             let Ok(response) = self.0.clone().oneshot(request).await;
             response
         })
+    }
+}
+
+/// Who has sent a request.
+#[derive(Clone)]
+struct Sender {
+    connection: Arc<Connection>,
+    is_web_page: bool,
+}
+
+type SentBy = Extension<Sender>;
+
+impl Sender {
+    async fn audience(&self) -> Audience {
+        let is_operator = !self.is_web_page && self.connection.has_own_client().await;
+        if is_operator { Audience::Operators } else { Audience::Public }
+    }
+
+    /// Runs a check of readiness. Most probes pass, and then need no look at the kernel's table.
+    async fn check<F: Future<Output = Result<(), Refusal>>>(
+        &self,
+        check: impl Fn(Audience) -> F,
+    ) -> Routed {
+        if let Err(public) = check(Audience::Public).await {
+            match self.audience().await {
+                Audience::Operators => check(Audience::Operators).await?,
+                _ => return Err(public.into()),
+            }
+        }
+        Ok("ready\n".into_response())
+    }
+
+    async fn check_may_inject(&self) -> Result<(), Refusal> {
+        match self.audience().await {
+            Audience::Operators => Ok(()),
+            _ => Err(codes::FAULTS_REFUSED.refusal("only the replica's user may inject faults")),
+        }
     }
 }
 
@@ -215,9 +257,8 @@ impl IntoResponse for Problem {
 
 type Routed = Result<Response, Problem>;
 
-async fn readyz<B: OperationsBackend>(State(backend): State<B>) -> Routed {
-    backend.ready().await?;
-    Ok("ready\n".into_response())
+async fn readyz<B: OperationsBackend>(State(backend): State<B>, sender: SentBy) -> Routed {
+    sender.check(|audience| backend.ready(audience)).await
 }
 
 async fn metrics<B: OperationsBackend>(State(backend): State<B>) -> Response {
@@ -225,8 +266,8 @@ async fn metrics<B: OperationsBackend>(State(backend): State<B>) -> Response {
     ([(header::CONTENT_TYPE, content_type)], backend.metrics_text()).into_response()
 }
 
-async fn status<B: OperationsBackend>(State(backend): State<B>) -> Routed {
-    json_response(&backend.status().await)
+async fn status<B: OperationsBackend>(State(backend): State<B>, sender: SentBy) -> Routed {
+    json_response(&backend.status(sender.audience().await).await)
 }
 
 fn json_response(value: &impl Serialize) -> Routed {
@@ -263,24 +304,38 @@ fn not_found() -> Response {
     problem_response(&codes::NOT_FOUND.refusal("there is no such page"))
 }
 
-async fn set_fault<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Routed {
+async fn set_fault<B: OperationsBackend>(
+    State(backend): State<B>,
+    sender: SentBy,
+    request: Request,
+) -> Routed {
+    sender.check_may_inject().await?;
     backend.set_fault(Some(read_json(request, FAULT_BYTES_MAX).await?)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn clear_fault<B: OperationsBackend>(State(backend): State<B>) -> Routed {
+async fn clear_fault<B: OperationsBackend>(State(backend): State<B>, sender: SentBy) -> Routed {
+    sender.check_may_inject().await?;
     backend.set_fault(None).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn deploy<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Routed {
+async fn deploy<B: OperationsBackend>(
+    State(backend): State<B>,
+    sender: SentBy,
+    request: Request,
+) -> Routed {
     let version = read_json(request, VERSION_BYTES_MAX).await?;
-    json_response(&backend.deploy(version).await?)
+    json_response(&backend.deploy(version, sender.audience().await).await?)
 }
 
-async fn accept<B: OperationsBackend>(State(backend): State<B>, request: Request) -> Routed {
+async fn accept<B: OperationsBackend>(
+    State(backend): State<B>,
+    sender: SentBy,
+    request: Request,
+) -> Routed {
     let acceptance = read_json(request, VERSION_BYTES_MAX).await?;
-    json_response(&backend.accept(acceptance).await?)
+    json_response(&backend.accept(acceptance, sender.audience().await).await?)
 }
 
 async fn read_json<T: DeserializeOwned>(request: Request, bytes_max: usize) -> Result<T, Refusal> {
@@ -311,14 +366,8 @@ fn problem_response(refusal: &Refusal) -> Response {
 
 /// Refuses changes that a web page could have requested. Also turns the router's 405 into a problem
 /// document.
-async fn refuse_web_pages(request: Request, next: Next) -> Response {
-    let headers = request.headers();
-    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let host_header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let host = request.uri().authority().map(http::uri::Authority::as_str).or(host_header);
-    let is_web_page =
-        headers.contains_key(header::ORIGIN) || !host.is_some_and(is_local_or_numeric);
-    if is_web_page && !is_read {
+async fn refuse_web_pages(sender: SentBy, request: Request, next: Next) -> Response {
+    if sender.is_web_page && !matches!(*request.method(), Method::GET | Method::HEAD) {
         let detail = "web pages cannot make changes; address this listener by IP or as localhost";
         return problem_response(&codes::FAULTS_REFUSED.refusal(detail));
     }
@@ -335,6 +384,13 @@ async fn refuse_web_pages(request: Request, next: Next) -> Response {
     let mut refused = problem_response(&codes::METHOD_NOT_ALLOWED.refusal(detail));
     refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     refused
+}
+
+fn may_be_web_page(request: &http::Request<Incoming>) -> bool {
+    let headers = request.headers();
+    let host_header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let host = request.uri().authority().map(http::uri::Authority::as_str).or(host_header);
+    headers.contains_key(header::ORIGIN) || !host.is_some_and(is_local_or_numeric)
 }
 
 /// Returns whether a `Host` is `localhost` or an IP address, which DNS rebinding cannot produce.

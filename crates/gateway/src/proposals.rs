@@ -9,6 +9,9 @@ pub struct Proposals {
     pub epoch: u64,
     /// The proposals that some member accepts.
     pub proposals: Vec<OpenProposal>,
+    /// Always empty. The commands of 0.8.0 need it during a rolling upgrade.
+    #[serde(default)]
+    pub needs_upgrade: [u16; 0],
 }
 
 /// One proposal.

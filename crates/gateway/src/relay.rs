@@ -88,7 +88,7 @@ impl<U: Upstream> Handler for RelayHandler<U> {
     fn check(&self, call: Call<'_>) -> Result<(), Refusal> {
         let Some(origin) = call.origin else { return Ok(()) };
         let is_own = |url: ProxyUrl| origin.to_str().is_ok_and(|origin| url.is_origin(origin));
-        if ProxyUrl::from_head(call.head).is_some_and(is_own) || call.writer.allows_origin(origin) {
+        if ProxyUrl::from_head(call.head).is_some_and(is_own) || call.writer.cors.allows(origin) {
             return Ok(());
         }
         let origin = String::from_utf8_lossy(origin.as_bytes());

@@ -92,7 +92,7 @@ impl ProofPreference {
 #[derive(Debug)]
 pub(crate) struct ResponseWriter {
     inline_proof_bytes_max: usize,
-    cors: Cors,
+    pub(crate) cors: Cors,
     challenge: HeaderValue,
 }
 
@@ -229,11 +229,6 @@ impl ResponseWriter {
         headers.insert(CACHE_CONTROL, HeaderValue::from_static(caching));
         self.cors.write(headers, origin);
         (response, fetched.body)
-    }
-
-    /// Returns whether web pages from this origin may read responses.
-    pub(crate) fn allows_origin(&self, origin: &HeaderValue) -> bool {
-        self.cors.allows(origin)
     }
 
     /// Builds the response to a CORS preflight.

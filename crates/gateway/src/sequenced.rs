@@ -4,7 +4,8 @@
 //! final receipt if the client waits for one (`Prefer: proof=final`).
 
 use crate::{
-    backend::ResourceBody,
+    backend::{ResourceBody, withheld_refusal},
+    codes,
     config::{ConfigError, GatewayConfig},
     frontend::Permits,
     listener::{Call, Forwarded, Handler, Listener},
@@ -14,6 +15,11 @@ use crate::{
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{StatusCode, request::Parts};
+use quorate_proof::{
+    ReceivedResponse,
+    as_sent::salt_of,
+    repeated::{check_repeated, has_guessable_key},
+};
 use quorate_types::{self as types, Refusal, Request};
 
 /// Orders and executes requests, and issues receipts. A clone is a handle to the same sequencer.
@@ -42,6 +48,17 @@ pub struct SequencerResponse {
     pub response: types::Response,
     /// The headers that carry the receipts, with lowercase names.
     pub receipt_headers: Vec<(&'static str, String)>,
+}
+
+impl SequencerResponse {
+    fn check_is_for(&self, request: &Request) -> Result<(), Refusal> {
+        let receipts = self.receipt_headers.iter();
+        let fields = receipts.map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        let salt = salt_of(&ReceivedResponse { fields, ..ReceivedResponse::default() });
+        let salt =
+            salt.ok_or_else(|| codes::ANSWER_MALFORMED.refusal("the receipt has no salt"))?;
+        check_repeated(request, &self.response, &salt).map_err(|cause| withheld_refusal(&cause))
+    }
 }
 
 /// A page that a sequencer serves itself.
@@ -84,8 +101,10 @@ impl<S: Sequencer> Handler for SequencerHandler<S> {
 
     async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
         let (sequencer, wait_for_final) = (self.sequencer.clone(), waits_for_final(call.head));
+        let retry = has_guessable_key(&request).then(|| request.clone());
         let sending = async move { sequencer.send(request, wait_for_final).await };
         let (response, in_flight) = permits.hold_during(sending).await?;
+        retry.map_or(Ok(()), |retry| response.check_is_for(&retry))?;
         Ok((call.writer.sequenced(response, call.head.method.as_str(), call.origin)?, in_flight))
     }
 }

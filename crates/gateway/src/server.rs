@@ -60,7 +60,9 @@ impl Server {
                         };
                         // Nagle's algorithm only delays small responses that are written at once.
                         let _ = socket.set_nodelay(true);
-                        let connection = Arc::new(Connection::new(self.limits.clone(), permit));
+                        let ends = socket.local_addr().ok().map(|own| [peer, own]);
+                        let connection = Connection::new(self.limits.clone(), permit, ends);
+                        let connection = Arc::new(connection);
                         let (responder, tls) = (self.responder.clone(), self.tls.clone());
                         let (builder, stopped) = (builder.clone(), stopped.clone());
                         let task = connections.spawn(connection::serve_connection(

@@ -4,7 +4,7 @@ mod audience;
 mod problems;
 mod sequencer;
 
-pub use audience::Audience;
+pub use audience::{Audience, HIDDEN_VARIABLES, hide_variables};
 pub use problems::Problem;
 pub use sequencer::{SequencerDifference, SequencerInstance, SequencerReport};
 
@@ -104,6 +104,9 @@ pub struct Status {
     pub version: String,
     /// This replica's operations listener, as a URL.
     pub operations: Option<String>,
+    /// Whether reasons and the hashes of versions are left out, because the reader is no operator.
+    #[serde(rename = "public", default)]
+    pub is_public: bool,
 }
 
 /// The status of the lane in which one replica proposes.
@@ -441,7 +444,7 @@ pub struct DeploymentStatus {
 pub struct AcceptedVersion {
     /// The replica.
     pub replica: u16,
-    /// The version, as 64 hex digits.
+    /// The version, as 64 hex digits. It is empty for the public.
     pub version: String,
 }
 

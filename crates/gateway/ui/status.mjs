@@ -159,7 +159,8 @@ export function describeWaitingVersions({ deployment }) {
   return versions.map((version) => {
     const ids = accepted.filter((it) => it.version === version).map(({ replica }) => replica);
     return [
-      `version ${version}`, `accepted:  ${listReplicas(ids)} (${needed} are needed${bySite})`,
+      version ? `version ${version}` : "a version",
+      `accepted:  ${listReplicas(ids)} (${needed} are needed${bySite})`,
     ].map(printable);
   });
 }

@@ -54,13 +54,18 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          The error lists the services that this program has.";
     "development-public":
         "Without --name, or with a NAME that ends in .localhost, `init` makes a development chain. \
-         Its gateways give anybody every request and response, and the program's command line and \
-         output. Its operations listeners take deployments without a signature. For production, \
-         create the chain with --name HOST. For an existing one, set `development = false` in \
-         every member's quorate.toml, restart them one by one, and replace the secrets that \
-         requests have held.";
+         Its name is permanent, and every verdict says `development keys`. It publishes requests \
+         and responses only while all its gateways are local. For production, create the chain \
+         with --name HOST. To keep an existing one, set `development = false` in every member's \
+         quorate.toml, and restart them one by one. If it ran 0.8.0 or earlier, replace the \
+         secrets that requests have held.";
+    "cors-star-ignored":
+        "Up to 0.8.0, `init` wrote cors_origins = [\"*\"], which let every web page read from the \
+         service and write to it. That value now has no effect. List the origins of the pages that \
+         may call the service, or write \"any\". The service's own pages need no entry, so you can \
+         also delete the line.";
     "config-not-for-development":
-        "`development = true` allows fault injection and makes all exchanges public. It requires a \
+        "`development = true` allows fault injection, and may publish all exchanges. It needs a \
          NAME that ends in .localhost, so that nobody mistakes such a cluster for a real one.";
     "config-policy":
         "The members' public keys do not form a valid policy. Most likely one is weak.";

@@ -120,7 +120,8 @@ impl Running {
         let allowed = lasting.connections;
         let gateway_config = GatewayConfig {
             aliases: config.file().aliases.clone(),
-            cors_origins: config.file().cors_origins.clone(),
+            cors_origins: config.file().allowed_origins(),
+            allows_local_pages: config.file().publishes_requests(),
             public_urls: config.public_urls().to_vec(),
             chain: config.rules(),
             requests: config.request_rules(),

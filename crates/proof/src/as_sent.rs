@@ -68,7 +68,7 @@ impl Tolerance {
         Self { accepts_first_answer, ..self }
     }
 
-    fn is_incidental(&self, name: &str) -> bool {
+    pub(crate) fn is_incidental(&self, name: &str) -> bool {
         let given = self.incidental.iter().map(String::as_str);
         !REQUEST_FIELDS.contains(&name)
             && INCIDENTAL.iter().copied().chain(given).any(|it| matches_pattern(it, name))

@@ -11,6 +11,16 @@ use std::borrow::Cow;
 /// The header's name, in lower case.
 pub const HEADER: &str = "idempotency-key";
 
+/// A client begins a key with this to say that nobody can guess it. Whoever has that key then gets
+/// its response.
+pub const SECRET_PREFIX: &str = "secret-";
+
+/// Whether a key, in either form, begins with [`SECRET_PREFIX`].
+#[must_use]
+pub fn is_secret(value: &str) -> bool {
+    value.strip_prefix('"').unwrap_or(value).starts_with(SECRET_PREFIX)
+}
+
 /// Whether a value is a key without quotes: printable ASCII without spaces, `"` and `\`.
 #[must_use]
 pub fn is_bare(value: &str) -> bool {

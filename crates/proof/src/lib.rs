@@ -26,6 +26,7 @@
 //! | [`chain_rules`], [`hardening`] | the versions of the rules that a chain follows |
 //! | [`strict`] | strict Ed25519 verification, which all proofs use |
 //! | [`mod@verify`] | the verifier for responses and stable certificates |
+//! | [`repeated`] | the check that a retry may get the response of the first attempt |
 //! | [`as_sent`] | the check that a verified response answers the request as it was sent |
 //! | [`saved`] | the files `request.http` and `response.http` |
 //! | [`resaved`] | the repair of these files after an editor has saved them |
@@ -62,6 +63,7 @@ pub mod policy;
 pub mod public_url;
 pub mod read;
 pub mod receipt;
+pub mod repeated;
 pub mod request_check;
 pub mod request_rules;
 pub mod resaved;

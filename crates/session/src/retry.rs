@@ -6,7 +6,12 @@
 
 use crate::{auth::hex, client_side::sessions::COOKIE, exchange::target, hash_part};
 use bytes::Bytes;
-use http::{Response, header, request::Parts};
+use http::{HeaderName, Response, header, request::Parts};
+use quorate_proof::{
+    Tolerance,
+    idempotency::{self, SECRET_PREFIX},
+    repeated::is_harmless,
+};
 use quorate_system::locked;
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -34,7 +39,7 @@ fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     hex(&hash.finalize()[..16])
 }
 
-/// Returns the value of `Quorate-Retry`: hashes of the key, and of the request with its cookies.
+/// Returns the value of `Quorate-Retry`: hashes of the key, and of the request with its headers.
 pub(crate) fn retry_id(head: &Parts, body: &[u8]) -> Option<String> {
     let key = head.headers.get("idempotency-key")?.as_bytes().trim_ascii();
     let key = key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key);
@@ -44,12 +49,29 @@ pub(crate) fn retry_id(head: &Parts, body: &[u8]) -> Option<String> {
         hash(cookies.map(<[u8]>::trim_ascii).filter(|it| !it.starts_with(COOKIE.as_bytes())));
     let scope = if key.len() < UNIQUE_KEY_BYTES { cookies.as_bytes() } else { b"" };
     let (method, target) = (head.method.as_str(), target(head));
+    let others = if key.starts_with(SECRET_PREFIX.as_bytes()) { Vec::new() } else { telling(head) };
     let request = [method.as_bytes(), target.as_bytes(), body, cookies.as_bytes()];
+    let request = request.into_iter().chain(others.into_iter().flatten());
     let is_credential = |name: &str| name.ends_with("api-key") || name.ends_with("auth-token");
     let credentials = head.headers.iter().filter(|it| is_credential(it.0.as_str()));
     let credentials = credentials.map(|it| it.1.as_bytes()).chain(all(header::AUTHORIZATION));
     let id = hash([key, scope].into_iter().chain(credentials));
     (!key.is_empty()).then(|| format!("{id} {}", hash(request)))
+}
+
+/// Returns the names and values of the further headers that may tell two clients apart, sorted.
+fn telling(head: &Parts) -> Vec<[&[u8]; 2]> {
+    let is_telling = |(name, _value): &(&HeaderName, _)| {
+        let name = name.as_str();
+        !["cookie", idempotency::HEADER].contains(&name)
+            && Tolerance::default().is_essential(name, "")
+            && !is_harmless(name)
+    };
+    let headers = head.headers.iter().filter(is_telling);
+    let mut headers =
+        Vec::from_iter(headers.map(|(name, value)| [name.as_ref(), value.as_bytes()]));
+    headers.sort_unstable();
+    headers
 }
 
 /// The running requests that the gate has refused, because their key has already had an effect.
@@ -145,4 +167,24 @@ fn mark_repeated(response: &Response<Bytes>) -> Response<Bytes> {
         }
     }
     cached
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_header_makes_another_request_unless_it_is_harmless_or_the_key_is_secret() {
+        let id = |key: &str, name: &str, value: &str| {
+            let request = http::Request::post("/").header(idempotency::HEADER, key);
+            retry_id(&request.header(name, value).body(()).unwrap().into_parts().0, b"").unwrap()
+        };
+        let differs = |key, name| id(key, name, "a") != id(key, name, "b");
+        assert!(differs("export-1", "x-customer"));
+        assert!(!differs("export-1", "x-request-id") && !differs("secret-1", "x-customer"));
+        assert_eq!(
+            id("export-1", "x-customer", "a")[..32],
+            id("export-1", "x-customer", "b")[..32]
+        );
+    }
 }

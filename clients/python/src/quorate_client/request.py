@@ -29,6 +29,7 @@ from .verifier import (
     sha256,
 )
 
+SECRET_PREFIX = b"secret-"
 KEY_HEADER = b"idempotency-key"
 BODY_BYTES_MAX = 33 << 20
 REDIRECTS_MAX = 1024
@@ -117,7 +118,8 @@ def with_key(request: Request) -> Request:
 
 
 def new_key() -> bytes:
-    return b'"%s"' % secrets.token_hex(16).encode()
+    """The prefix tells gateways that only this client can know the key."""
+    return b'"%s%s"' % (SECRET_PREFIX, secrets.token_hex(16).encode())
 
 
 def with_other_key_form(request: Request) -> Request:
@@ -206,9 +208,11 @@ class Redirect:
             # A gateway that foresees the key could order this read before the write.
             return with_header(request, b"Idempotency-Key", new_key())
         # A retry with the first key must arrive at the same key here.
-        parts = b"quorate-redirect/1", self.key.strip(b'"'), request.method, target_of(request)
-        derived = sha256(b"\n".join(parts))[:16]
-        return with_header(request, b"Idempotency-Key", b'"%s"' % derived.hex().encode())
+        first = self.key.strip(b'"')
+        parts = b"quorate-redirect/1", first, request.method, target_of(request)
+        derived = sha256(b"\n".join(parts))[:16].hex().encode()
+        prefix = SECRET_PREFIX if first.startswith(SECRET_PREFIX) else b""
+        return with_header(request, b"Idempotency-Key", b'"%s%s"' % (prefix, derived))
 
 
 def preparing(own_key: str | bytes | None, after: Redirect | None) -> AbstractContextManager[None]:

@@ -316,7 +316,7 @@ impl Audit {
         }
         files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
-        let mut trusted = self.policy.find(&endpoint).await?;
+        let mut trusted = self.policy.find(&endpoint)?;
         if trusted.policy.parts().len() > 1 && trusted.policy.ordering_part().is_some() {
             // Only the ordering group's chain leads to a lost group's replacement.
             let mut tree = crate::policies::trusted(&trusted)?;

@@ -123,7 +123,7 @@ impl Bench {
     }
 
     async fn measure(&self, targets: Vec<Endpoint>, console: &Console) -> Result<Exit, Failure> {
-        let load = Rc::new(self.load(&targets, console).await?);
+        let load = Rc::new(self.load(&targets).await?);
         if let Some((file, requests)) = self.save_requests.as_ref().zip(self.requests) {
             saved::save(&load, &targets, requests, file)?;
             console.note(format_args!("requests written to {}: {requests}", file.display()));
@@ -209,13 +209,9 @@ impl Bench {
         }
     }
 
-    async fn load(&self, targets: &[Endpoint], console: &Console) -> Result<Load, Failure> {
+    async fn load(&self, targets: &[Endpoint]) -> Result<Load, Failure> {
         let policy = match (self.verify || self.sign || self.soft, targets.first()) {
-            (true, Some(first)) => {
-                let trusted = self.policy.find(first).await?;
-                trust::pin_on_first_use(&trusted, first, console)?;
-                Some(trusted.policy)
-            }
+            (true, Some(first)) => Some(self.policy.find(first)?.policy),
             _ => None,
         };
         let signer = match self.sign {

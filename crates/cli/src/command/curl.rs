@@ -136,7 +136,7 @@ impl Curl {
     }
 
     async fn request(&self, url: &Url, call: Call, console: &Console) -> Result<Exit, Failure> {
-        let mut trusted = self.policy.find(&url.endpoint).await?;
+        let mut trusted = self.policy.find(&url.endpoint)?;
         let endpoints = [vec![url.endpoint.clone()], parse_endpoints(&self.also)?].concat();
         let deadline = self.deadline(call.body.len());
         let authorities = self.policy.authorities();
@@ -165,13 +165,13 @@ impl Curl {
                     path.display()
                 )),
                 Ground::Given(_) => {}
-                _ => crate::policies::advance_pins(&chain, &endpoints, console),
+                Ground::Pinned(_) => crate::policies::advance_pins(&chain, &endpoints, console),
             }
             trusted.policy = chain.current().unwrap_or(trusted.policy);
         }
         let unanswered = match answer {
-            Ok(ReadAnswer::Read(read)) => return self.show_read(url, &trusted, &read, console),
-            Ok(ReadAnswer::Ordered(answer)) => return self.show(url, &trusted, &answer, console),
+            Ok(ReadAnswer::Read(read)) => return self.show_read(&trusted, &read, console),
+            Ok(ReadAnswer::Ordered(answer)) => return self.show(&trusted, &answer, console),
             Err(unanswered) => unanswered,
         };
         let (key, error) = (unanswered.key.clone(), client.main_error(unanswered));
@@ -196,7 +196,6 @@ impl Curl {
 
     fn show(
         &self,
-        url: &Url,
         trusted: &Trusted,
         answer: &LayeredAnswer,
         console: &Console,
@@ -210,21 +209,17 @@ impl Curl {
             console.note(format_args!("note: {endpoint}: {}: {error}", error.code()));
         }
         self.save(&answer.sent, &answer.response, &answer.endpoint)?;
-        let first_use = trusted.ground == Ground::FirstUse;
         let report = AnyReport::new(
             &answer.assurance,
             crate::groups::origin_for(&trusted.policy, &answer.sent),
-            first_use,
         )
         .with_elapsed(answer.elapsed);
         self.print(&report, &answer.endpoint, &answer.response, console)?;
-        trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }
 
     fn show_read(
         &self,
-        url: &Url,
         trusted: &Trusted,
         read: &ProvenRead,
         console: &Console,
@@ -234,14 +229,13 @@ impl Curl {
         }
         self.save(&read.sent, &read.response, &read.endpoint)?;
         let origin = crate::groups::origin_for(&trusted.policy, &read.sent);
-        let report = ReadReport::new(&read.verdict, origin, trusted.ground == Ground::FirstUse);
+        let report = ReadReport::new(&read.verdict, origin);
         self.print(
             &AnyReport::Read(report).with_elapsed(read.elapsed),
             &read.endpoint,
             &read.response,
             console,
         )?;
-        trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }
 
@@ -323,7 +317,7 @@ impl Curl {
                     return failure;
                 }
                 // Headers may only look changed, and then a second check names the cause.
-                AnyReport::verify_receipt(&trusted.policy, &failed.sent, &failed.response, false)
+                AnyReport::verify_receipt(&trusted.policy, &failed.sent, &failed.response)
                     .err()
                     .filter(|_| code == "field-unbound")
                     .unwrap_or_else(|| Failure::not_verified(code, &failed.reason))
@@ -355,10 +349,9 @@ impl Curl {
     /// Returns a failure if the gateway serves a policy that differs from the trusted one.
     async fn changed_policy(&self, url: &Url, trusted: &Trusted) -> Option<Failure> {
         let (path, forget) = match &trusted.ground {
-            Ground::FirstUse => return None,
             Ground::Given(path) => (path, ""),
             Ground::Pinned(path) => {
-                (path, "; if you trust it, run `quorate policy forget URL` and retry")
+                (path, "; if its operators confirm that, pin their file with `quorate policy pin`")
             }
         };
         let served = served_policy(&url.endpoint, &self.policy.authorities()).await.ok()?;

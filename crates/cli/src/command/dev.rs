@@ -31,7 +31,7 @@ use crate::{
     setup::{self, CHECKPOINTS_OPTION},
 };
 use cluster::{Cluster, ClusterEvent, Replica};
-use quorate_client::{HeldPin, Pins, Url};
+use quorate_client::HeldPin;
 use quorate_config::{
     AnswerRules, ClusterPlan, Config,
     init::{REPLICA_PLACEHOLDER, STAGING_LABEL},
@@ -386,7 +386,7 @@ impl StateFolder {
     }
 }
 
-/// Pins the policy for every gateway, so that `quorate curl` verifies without a notice. Dropping
+/// Pins the policy for every gateway, so that `quorate curl` needs no --policy. Dropping
 /// the result removes the pins.
 fn pin_policy(
     replicas: &[Replica],
@@ -397,19 +397,12 @@ fn pin_policy(
         replicas.iter().map(|it| (it.gateway_url(), it.config.file().listen.gateway.port()));
     let of_sequencers = sequencers.iter().map(|it| (it.gateway.to_string(), it.gateway.port()));
     let gateways = of_replicas.zip(replicas).chain(of_sequencers.zip(replicas));
-    let mut held = Vec::new();
-    let hold = || -> Result<(), Box<dyn std::error::Error>> {
-        let pins = Pins::of_user()?;
-        for ((url, port), Replica { config, .. }) in gateways {
-            for url in [url, format!("localhost:{port}"), format!("{}:{port}", config.file().name)]
-            {
-                held.push(pins.hold(&Url::parse(&url)?.endpoint, config.pinned_policy())?);
-            }
-        }
-        Ok(())
+    let hold = |((url, port), replica): ((String, u16), &Replica)| {
+        crate::trust::hold_pins(&replica.config, &url, port)
     };
-    if let Err(reason) = hold() {
+    let held = gateways.map(hold).collect::<Result<Vec<_>, _>>().unwrap_or_else(|reason| {
         console.note(format_args!("the policy could not be pinned ({reason}); use --policy"));
-    }
-    held
+        Vec::new()
+    });
+    held.into_iter().flatten().collect()
 }

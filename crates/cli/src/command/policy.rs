@@ -37,8 +37,7 @@ pub(crate) enum PolicyCommand {
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate policy show --policy policy.txt\n  \
-    quorate policy show http://127.0.0.1:7400\n  \
-    quorate policy show --raw http://127.0.0.1:7400 > policy.txt")]
+    quorate policy show http://127.0.0.1:7400")]
 pub(crate) struct Show {
     #[command(flatten)]
     policy: PolicyArgument,
@@ -117,13 +116,17 @@ impl PolicyCommand {
 impl Show {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
         let (policy, ground) = match (&self.url, self.policy.given()) {
-            (_, Some(path)) => (trust::read_policy(&path)?, Ground::Given(path)),
+            (_, Some(path)) => (trust::read_policy(&path)?, Some(Ground::Given(path))),
             (Some(url), None) => {
                 let (text, url) = (url, parse_url(url)?);
                 files::check_is_url(text)?;
-                let trusted = block_on(self.policy.find(&url.endpoint))?
-                    .map_err(|failure| files::note_missing_path(text, failure))?;
-                (trusted.policy, trusted.ground)
+                match self.policy.find_if_any(&url.endpoint)? {
+                    Some(trusted) => (trusted.policy, Some(trusted.ground)),
+                    None => {
+                        let served = block_on(self.policy.served(&url.endpoint))?;
+                        (served.map_err(|failure| files::note_missing_path(text, failure))?, None)
+                    }
+                }
             }
             (None, None) => {
                 return Err(Failure::usage("policy-needed", "there is no policy to show")
@@ -141,6 +144,9 @@ impl Show {
             }
         };
         if self.raw {
+            if ground.is_none() {
+                console.note("note: only the gateway vouches for this policy");
+            }
             Policy::parse(policy.text()).map_err(|error| {
                 Failure::usage(error.code(), error).hint("use the chain file itself, or --group")
             })?;
@@ -184,11 +190,11 @@ fn print_result(console: &Console, action: &str, pin: &std::path::Path, done: bo
 
 #[cfg(target_os = "linux")]
 impl<'a> PolicyReport<'a> {
-    fn new(policy: &'a Policy, ground: Ground, answers: &AnswerRules) -> Self {
+    fn new(policy: &'a Policy, ground: Option<Ground>, answers: &AnswerRules) -> Self {
         let (source, file) = match ground {
-            Ground::Given(path) => ("file", Some(path)),
-            Ground::Pinned(path) => ("pinned", Some(path)),
-            Ground::FirstUse => ("served", None),
+            Some(Ground::Given(path)) => ("file", Some(path)),
+            Some(Ground::Pinned(path)) => ("pinned", Some(path)),
+            None => ("served", None),
         };
         let replicas = policy.parts().iter().flat_map(|part| {
             let mut in_quorum = vec![false; part.witnesses().len()];

@@ -27,7 +27,6 @@ use serde_json::json;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use upstream::VerifyingUpstream;
 
-/// Unlike other commands, the proxy never trusts the policy that a gateway serves.
 const POLICY_HELP: &str =
     "The policy to trust [default: $QUORATE_POLICY, or the policy pinned for one of the gateways]";
 

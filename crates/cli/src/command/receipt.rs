@@ -100,7 +100,7 @@ impl Receipt {
         text: &str,
         console: &Console,
     ) -> Result<Exit, Failure> {
-        let trusted = self.policy.find(endpoint).await?;
+        let trusted = self.policy.find(endpoint)?;
         let not_verified = |error: ReceiptError| Failure::not_verified(error.code(), &error);
         let receipt = FinalReceipt::parse(text).map_err(not_verified)?;
         let options = Options { authorities: self.policy.authorities(), ..Options::default() };
@@ -115,7 +115,7 @@ impl Receipt {
         }
         if let Some(dir) = &self.save {
             let verdict = add_to_saved(dir, &receipt, policy)?;
-            let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);
+            let report = verdict::AnyReport::settled(&verdict, policy.origin_text());
             console.result(&report, report.line());
         } else {
             let (batch, witnessed) = receipt.batch.verify(policy, &Strict).map_err(not_verified)?;
@@ -133,7 +133,6 @@ impl Receipt {
                 console.bytes(text.as_bytes());
             }
         }
-        trust::pin_on_first_use(&trusted, endpoint, console)?;
         Ok(Exit::Done)
     }
 }

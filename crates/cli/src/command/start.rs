@@ -1,7 +1,8 @@
 //! `quorate start`: runs one replica or one sequencer. `quorate sequencer` runs only the latter.
 
-use crate::{Console, Exit, Failure, Program, files, log::LogArgument, optimisation, setup};
-use quorate_config::{SequencerConfig, create_service};
+use crate::{Console, Exit, Failure, Program, files, log::LogArgument, optimisation, setup, trust};
+use quorate_client::HeldPin;
+use quorate_config::{Config, ConfigFile, SequencerConfig, create_service};
 use quorate_node::{Ended, RunOptions, changed_settings};
 use quorate_types::Epoch;
 use std::path::PathBuf;
@@ -43,6 +44,8 @@ impl Start {
             .service(program.services())
             .map_err(|error| Failure::config(&self.config, &error))?;
         let ended = self.run_logged(config.is_exposed(), console, |options| {
+            // `quorate dev` holds its own, which outlast a replica.
+            let _pins = (!self.with_parent).then(|| pin_if_local(&config));
             quorate_node::run(config.clone(), service, options).map_err(|error| {
                 Failure::failed(error.code, error.message).blame_setting(changed_settings(&config))
             })
@@ -95,9 +98,21 @@ impl Start {
         if let Some(warning) = setup::development_warning(&self.config, setup::END_DEVELOPMENT) {
             tracing::warn!(code = setup::DEVELOPMENT_PUBLIC, "{warning}");
         }
+        if let Some(warning) =
+            ConfigFile::peek(&self.config).and_then(|it| it.ignored_origin_warning())
+        {
+            tracing::warn!(code = "cors-star-ignored", "{warning}");
+        }
         let ended = run(&RunOptions { with_parent: self.with_parent });
         ended.inspect_err(|failure| self.log.record_failure(failure))
     }
+}
+
+/// Lets commands on this machine reach a development chain without `--policy`.
+fn pin_if_local(config: &Config) -> Option<Vec<HeldPin>> {
+    let own = config.members().get(config.me().position())?;
+    let port = config.file().listen.gateway.port();
+    config.file().publishes_requests().then(|| trust::hold_pins(config, &own.gateway, port).ok())?
 }
 
 fn report(ended: Ended, console: &Console) -> Exit {

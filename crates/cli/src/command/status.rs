@@ -263,6 +263,9 @@ fn program_lines(status: &Status) -> Vec<(&'static str, String)> {
     let decided = deployment.and_then(|last| last.version.as_ref().zip(last.decided));
     let program = match decided {
         Some((version, entry)) => Some(format!("{version}, decided by entry {entry}")),
+        None if status.is_public && instance.is_some_and(|it| it.rules.is_some()) => {
+            Some("its version is shown only to the replica's user, on its machine".to_owned())
+        }
         None => instance.and_then(|instance| instance.version.clone()),
     };
     let open = deployment.filter(|deployment| !deployment.accepted.is_empty());

@@ -10,7 +10,6 @@ pub(crate) struct ReadReport {
     /// `current` or `after`. The verdict on an ordered request lacks this member.
     read: &'static str,
     fresh: bool,
-    first_use: bool,
     signers: usize,
     replicas: usize,
     names: Vec<String>,
@@ -29,15 +28,14 @@ pub(crate) struct ReadReport {
 }
 
 impl ReadReport {
-    pub(crate) fn new(verdict: &ReadVerdict, origin: &str, first_use: bool) -> Self {
+    pub(crate) fn new(verdict: &ReadVerdict, origin: &str) -> Self {
         let ReadVerdict { kind, names, replicas, site, facts, fresh, development, .. } =
             verdict.clone();
         Self {
             verified: true,
-            verdict: super::verdict_text(first_use, fresh),
+            verdict: super::verdict_text(fresh),
             read: if kind.is_current() { "current" } else { "after" },
             fresh,
-            first_use,
             signers: names.len(),
             replicas,
             names,

@@ -38,7 +38,7 @@ fn a_verified_response_prints_its_body_and_a_verdict() {
     );
     let [request] = &gateway.requests()[..] else { panic!("one request") };
     assert_eq!((request.path.as_str(), request.query.as_str()), ("/kv/greeting", "?x=%20"));
-    assert_eq!(request_header(request, "idempotency-key").unwrap().len(), 34);
+    assert_eq!(request_header(request, "idempotency-key").unwrap().len(), 41);
 }
 
 #[test]
@@ -293,50 +293,29 @@ fn an_unreachable_gateway_exits_with_1_immediately() {
 }
 
 #[test]
-fn a_policy_is_pinned_on_first_use_and_trusted_afterwards() {
+fn without_a_policy_nothing_is_sent_or_pinned() {
     let user = User::new();
     let gateway = MockGateway::honest(MockCluster::new(1, NAME));
-    let first = user.run(&["curl", &gateway.url]).exits(0);
-    let (verdict, note) = first.stderr.split_once('\n').unwrap();
-    assert_eq!(
-        without_duration(verdict),
-        "first use: 3 of 4 replicas, entry 1, _ ms (development keys)"
-    );
-    assert!(note.starts_with("note: the policy that "), "{note}");
-    let second = user.run(&["curl", &gateway.url]).exits(0);
-    assert!(second.stderr.starts_with("verified: "), "{second:?}");
-    assert_eq!(second.stderr.lines().count(), 1);
-}
-
-#[test]
-fn a_policy_under_which_nothing_verified_is_not_pinned() {
-    let user = User::new();
-    let gateway =
-        MockGateway::serving(MockCluster::new(1, NAME), |_, _| plain_response(200, "", "unproven"));
-    user.run(&["curl", &gateway.url]).exits(3);
+    let refused = user.run(&["curl", "-d", "tea", &gateway.url]).fails(2, "policy-needed");
+    assert!(refused.stderr.contains("quorate policy pin") && gateway.requests().is_empty());
+    let shown = user.run(&["policy", "show", &gateway.url]).exits(0);
+    assert!(shown.stdout.contains("not confirmed"), "{shown:?}");
     assert!(!user.home.path().join(".config").exists());
 }
 
 #[test]
-fn a_changed_policy_exits_with_3_until_the_old_one_is_forgotten() {
+fn a_changed_policy_exits_with_3_until_the_new_one_is_pinned() {
     let user = User::new();
-    let (mut old, mut new) = (MockCluster::new(1, NAME), MockCluster::new(2, NAME));
-    let mut served = 0;
-    let gateway = MockGateway::start(move |request| {
-        served += 1;
-        // The old cluster serves two requests, the policy and a response. Then the new one takes
-        // over.
-        let cluster = if served <= 2 { &mut old } else { &mut new };
-        match request.path.as_str() {
-            "/.well-known/quorate/policy" => plain_response(200, "", cluster.policy.text()),
-            _ => cluster.respond(request, hello()).inline(),
-        }
-    });
-    user.run(&["curl", &gateway.url]).exits(0);
+    let gateway = MockGateway::honest(MockCluster::new(2, NAME));
+    let pin = |cluster| {
+        let policy = write_policy(&user, &MockCluster::new(cluster, NAME));
+        user.run(&["policy", "pin", &policy, &gateway.url]).exits(0)
+    };
+    pin(1);
     let run = user.run(&["curl", &gateway.url]).fails(3, "policy-changed");
-    assert!(run.stderr.contains("quorate policy forget"), "{run:?}");
-    user.run(&["policy", "forget", &gateway.url]).exits(0);
-    assert!(user.run(&["curl", &gateway.url]).exits(0).stderr.starts_with("first use: "));
+    assert!(run.stderr.contains("quorate policy pin"), "{run:?}");
+    pin(2);
+    assert!(user.run(&["curl", &gateway.url]).exits(0).stderr.starts_with("verified: "));
 }
 
 #[test]

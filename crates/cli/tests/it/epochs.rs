@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod defaults;
+mod leaks;
 mod modes;
 mod outbox;
 mod recovery;

@@ -38,7 +38,7 @@ pub(super) fn check_listen(listen: &ListenTable) -> Result<(), ConfigError> {
 
 /// Runs the gateway's own check, so that the replica cannot fail on it later.
 pub(super) fn check_gateway(file: &ConfigFile, chain: ChainRules) -> Result<(), ConfigError> {
-    let (aliases, cors_origins) = (file.aliases.clone(), file.cors_origins.clone());
+    let (aliases, cors_origins) = (file.aliases.clone(), file.allowed_origins());
     let (coverage, limits) = (file.instance.answers().coverage(), file.limits.clone());
     let defaults = GatewayConfig::new(&file.name);
     let gateway = GatewayConfig { aliases, cors_origins, chain, coverage, limits, ..defaults };

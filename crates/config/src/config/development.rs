@@ -1,4 +1,4 @@
-//! Recognises development chains, whose gateways publish every request.
+//! Recognises development chains, whose gateways publish every request while they are all local.
 
 use super::{ConfigFile, is_loopback, read_text, without_port};
 use quorate_proof::PublicUrl;
@@ -10,10 +10,16 @@ pub fn is_development_name(name: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost")
 }
 
-/// Returns whether a `quorate.toml` is for development, although its gateways are not all local.
-pub fn is_public_development(path: &Path) -> bool {
-    let file = read_text(path).and_then(|text| ConfigFile::parse(&text));
-    file.is_ok_and(|file| file.development && !has_only_local_gateways(&file))
+impl ConfigFile {
+    /// Whether the gateways show anybody the requests, the responses and the program's output.
+    pub fn publishes_requests(&self) -> bool {
+        self.development && has_only_local_gateways(self)
+    }
+
+    /// Reads a file for its warnings. Whatever loads it reports its errors.
+    pub fn peek(path: &Path) -> Option<Self> {
+        read_text(path).and_then(|text| Self::parse(&text)).ok()
+    }
 }
 
 /// Behind a front end, only the names of a gateway show that it is public.

@@ -61,7 +61,28 @@ pub(super) fn check_aliases(aliases: &[String]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks that each origin is `*` or has the exact form that browsers send: scheme, host and any
+impl ConfigFile {
+    /// Returns the origins that CORS allows, as a gateway takes them.
+    pub fn allowed_origins(&self) -> Vec<String> {
+        let origins = self.cors_origins.iter().filter(|origin| *origin != IGNORED_ORIGIN);
+        origins.map(|origin| if origin == ANY_ORIGIN { "*" } else { origin }.to_owned()).collect()
+    }
+
+    /// Returns the warning for a file that expects `*` to allow all pages.
+    pub fn ignored_origin_warning(&self) -> Option<&'static str> {
+        self.cors_origins.iter().any(|origin| origin == IGNORED_ORIGIN).then_some(
+            "\"*\" in `cors_origins` no longer lets other sites' pages call this service. List \
+             their origins, or write \"any\" if the service is meant for every web page",
+        )
+    }
+}
+
+const ANY_ORIGIN: &str = "any";
+
+/// `init` wrote this into every file up to 0.8.0, so it shows no decision.
+const IGNORED_ORIGIN: &str = "*";
+
+/// Checks that each origin is `any` or has the exact form that browsers send: scheme, host and any
 /// non-default port, in lower case and without a trailing slash.
 pub(super) fn check_origins(origins: &[String]) -> Result<(), ConfigError> {
     let is_origin = |text: &str| {
@@ -72,9 +93,11 @@ pub(super) fn check_origins(origins: &[String]) -> Result<(), ConfigError> {
             && text.bytes().all(|byte| !byte.is_ascii_uppercase())
             && authority.is_some_and(|authority| authority.port_u16() != Some(default_port))
     };
-    match origins.iter().enumerate().find(|(_, origin)| *origin != "*" && !is_origin(origin)) {
+    let is_valid = |text: &str| [ANY_ORIGIN, IGNORED_ORIGIN].contains(&text) || is_origin(text);
+    match origins.iter().enumerate().find(|(_, origin)| !is_valid(origin)) {
         Some((i, origin)) => {
-            let form = "expected * or an origin as browsers send it, such as https://app.example";
+            let form =
+                "expected any, or an origin as browsers send it, such as https://app.example";
             Err(invalid(format!("cors_origins[{i}]"), origin, form))
         }
         None => Ok(()),

@@ -56,7 +56,7 @@ fn sections() -> Vec<Section> {
     const LIMITS: &str = include_str!("../../../gateway/src/limits.rs");
     let root = "engine = \"pbft\"\nservice = \"kv\"\ndevelopment = false\naliases = []\n\
                 rules = 1\nbootstrap = false\nlayer2 = []\nsequencers = []\npublic_urls = []\n\
-                cors_origins = [\"*\"]\nsynced = true\n\
+                cors_origins = []\nsynced = true\n\
                 keys = \"keys\"\ndata = \"data\"\n";
     let mut limits = Limits::default();
     super::set_default_body_limits(&mut limits, false, |_| false);

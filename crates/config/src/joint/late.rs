@@ -24,6 +24,7 @@ use crate::{
     secrets::Secrets,
     sequencer::SequencerConfig,
 };
+use quorate_gateway::HIDDEN_VARIABLES;
 use quorate_host::program::{DumpScript, Preamble, RootId};
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
@@ -376,8 +377,13 @@ fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile
     for (field, value) in settings.iter().filter(|(field, _)| *field != "service") {
         insert_nested(&mut table, field, value);
     }
-    let file: ConfigFile = table.try_into().map_err(mismatch)?;
+    let mut file: ConfigFile = table.try_into().map_err(mismatch)?;
     if file.instance.run.is_some() {
+        // Only another operator can confirm the hash of the variables.
+        if let Some(hash) = &given.env_file {
+            let hidden = file.instance.agree.iter_mut().filter(|it| it.ends_with(HIDDEN_VARIABLES));
+            hidden.for_each(|rule| *rule = rule.replace(HIDDEN_VARIABLES, hash));
+        }
         check_inputs(&first_rules(&file), &given)?;
     }
     // This also refuses every key that a chain has no say in, such as a command line or a path.
@@ -410,6 +416,9 @@ fn check_inputs(first: &Preamble, given: &Preamble) -> Result<(), ConfigError> {
     }
     match inputs.into_iter().find(|(_, first, given)| first != given) {
         None => Ok(()),
+        Some((option, Some(hash), _)) if hash == HIDDEN_VARIABLES => {
+            Err(mismatch(format!("pass the first version's {option}")))
+        }
         Some((option, Some(hash), _)) => {
             Err(mismatch(format!("pass the first version's {option}, whose hash is {hash}")))
         }

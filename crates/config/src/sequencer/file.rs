@@ -213,6 +213,7 @@ impl SequencerFile {
             ],
             chain: ChainRules::of_policy(policy.text()).unwrap_or_default(),
             requests: RequestRules::of_policy(policy.text()),
+            allows_local_pages: policy.is_development() && self.gateway.ip().is_loopback(),
             limits: Limits {
                 in_flight_per_client_max: limits.in_flight_max,
                 body_bytes_max: BODY_BYTES_MAX,

@@ -1,9 +1,11 @@
 //! The operations listener of a sequencer. It has no log to show, and takes no injected faults.
 
 use super::{
-    Routed, VERSION_BYTES_MAX, json_response, read_json, serve, uncached, with_common_routes,
+    Routed, SentBy, VERSION_BYTES_MAX, json_response, read_json, serve, uncached,
+    with_common_routes,
 };
 use crate::{
+    Audience,
     backend::{NewVersion, ResourceBody, StagedVersion},
     limits::Limits,
     sequenced::{Sequencer, SequencerPage},
@@ -12,7 +14,6 @@ use crate::{
 use axum::{
     Router,
     extract::{Request, State},
-    response::IntoResponse as _,
     routing::{get, post},
 };
 use quorate_types::Refusal;
@@ -20,17 +21,20 @@ use tokio::net::TcpListener;
 
 /// The sequencer behind an operations listener, which also serves its pages `metrics` and `policy`.
 pub trait SequencerOperations: Sequencer {
-    /// Returns the status, with what the gateway's page leaves out.
+    /// Returns the status.
     ///
     /// # Errors
     /// A [`Refusal`] (503) while the sequencer stops.
-    fn operators_status(&self) -> impl Future<Output = Result<SequencerPage, Refusal>> + Send;
+    fn status_for(
+        &self,
+        audience: Audience,
+    ) -> impl Future<Output = Result<SequencerPage, Refusal>> + Send;
 
     /// Checks whether the sequencer leads or is the standby of a pair, and its program runs.
     ///
     /// # Errors
     /// A [`Refusal`] (503) with the reason.
-    fn in_service(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
+    fn in_service(&self, audience: Audience) -> impl Future<Output = Result<(), Refusal>> + Send;
 
     /// Stores a version of the service's program. Only the replicas decide when it runs.
     ///
@@ -65,14 +69,14 @@ async fn page(sequencer: impl Sequencer, name: &'static str) -> Routed {
     Ok(uncached(ResourceBody { content_type, body }))
 }
 
-async fn status<S: SequencerOperations>(State(sequencer): State<S>) -> Routed {
-    let SequencerPage { content_type, body, .. } = sequencer.operators_status().await?;
+async fn status<S: SequencerOperations>(State(sequencer): State<S>, sender: SentBy) -> Routed {
+    let audience = sender.audience().await;
+    let SequencerPage { content_type, body, .. } = sequencer.status_for(audience).await?;
     Ok(uncached(ResourceBody { content_type, body }))
 }
 
-async fn readyz<S: SequencerOperations>(State(sequencer): State<S>) -> Routed {
-    sequencer.in_service().await?;
-    Ok("ready\n".into_response())
+async fn readyz<S: SequencerOperations>(State(sequencer): State<S>, sender: SentBy) -> Routed {
+    sender.check(|audience| sequencer.in_service(audience)).await
 }
 
 async fn deploy<S: SequencerOperations>(State(sequencer): State<S>, request: Request) -> Routed {

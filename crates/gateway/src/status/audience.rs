@@ -1,13 +1,18 @@
 //! Decides what the readers of a status may see.
 //!
 //! A reason can quote a command line, a program's output or a client's request. So the public gets
-//! its code, and its text only if that is known to quote nothing.
+//! its code, and its text only if that is known to quote nothing. It gets no hash that covers
+//! variables or a command line, with which it could test guesses of a password.
 
-use super::{InstanceStatus, Problem, SequencerReport, Status};
+use super::{InstanceStatus, Problem, ProgramRules, SequencerReport, Status};
 
 /// What the public reads instead of a reason.
 const OPERATORS_ONLY: &str =
-    "the reason is in this member's log, and in the status on its operations listener";
+    "the reason is in this member's log, and `quorate status` shows it to the replica's user";
+
+/// What the public reads instead of the hash of a version's variables.
+pub const HIDDEN_VARIABLES: &str =
+    "0000000000000000000000000000000000000000000000000000000000000000";
 
 /// The codes whose reasons consist only of our own words, numbers and names of headers.
 const PUBLIC_REASONS: [&str; 3] = ["replay-differs", "log-needed", "log-kept"];
@@ -15,19 +20,19 @@ const PUBLIC_REASONS: [&str; 3] = ["replay-differs", "log-needed", "log-kept"];
 /// The readers of a status.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Audience {
-    /// Anybody who reaches a gateway.
+    /// Anybody who reaches a gateway or an operations listener.
     Public,
-    /// The same on a development chain, which also publishes its requests.
+    /// Anybody who reaches the gateway of a development chain that publishes its requests.
     Developers,
-    /// Those who reach the operations listener.
+    /// The replica's user and root, at the operations listener.
     Operators,
 }
 
 impl Audience {
     /// Returns the readers of a gateway.
     #[must_use]
-    pub fn of_gateway(is_development: bool) -> Self {
-        if is_development { Self::Developers } else { Self::Public }
+    pub fn of_gateway(publishes_requests: bool) -> Self {
+        if publishes_requests { Self::Developers } else { Self::Public }
     }
 }
 
@@ -37,6 +42,11 @@ impl Status {
     pub fn shown_to(mut self, audience: Audience) -> Self {
         if audience != Audience::Public {
             return self;
+        }
+        self.is_public = true;
+        if let Some(deployment) = &mut self.deployment {
+            deployment.version = None;
+            deployment.accepted.iter_mut().for_each(|accepted| accepted.version.clear());
         }
         let detailed = self.instance.as_ref().and_then(Problem::of_instance);
         self.instance = self.instance.map(|instance| instance.in_public(&self.service));
@@ -56,10 +66,26 @@ impl Status {
 }
 
 impl InstanceStatus {
-    /// Returns the status without the text of its problem, and without the program's port.
+    /// Returns the status without the text of its problem, its hashes and the program's port.
     fn in_public(mut self, service: &str) -> Self {
         hide(self.code.as_deref(), self.reason.as_mut());
-        Self { url: service.to_owned(), ..self }
+        self.rules.iter_mut().for_each(ProgramRules::hide_hashes);
+        Self { url: service.to_owned(), version: None, ..self }
+    }
+}
+
+impl ProgramRules {
+    fn hide_hashes(&mut self) {
+        self.first_version = None;
+        self.agree.iter_mut().for_each(hide_variables);
+    }
+}
+
+/// Replaces the hash in the name of a rule, if it is that of the variables.
+pub fn hide_variables(rule: &mut String) {
+    const PREFIX: &str = "env-file-";
+    if rule.starts_with(PREFIX) {
+        rule.replace_range(PREFIX.len().., HIDDEN_VARIABLES);
     }
 }
 
@@ -71,6 +97,8 @@ impl SequencerReport {
             && let Some(instance) = &mut self.instance
         {
             hide(instance.code.as_deref(), instance.reason.as_mut());
+            instance.version = None;
+            instance.rules.iter_mut().for_each(ProgramRules::hide_hashes);
         }
         self
     }
@@ -93,6 +121,10 @@ mod tests {
         page.to_string().matches("SECRET").count()
     }
 
+    fn rules() -> Value {
+        json!({ "agree": ["trace", "env-file-SECRET"], "first_version": "SECRET", "warnings": [] })
+    }
+
     #[test]
     fn the_public_gets_a_replicas_codes_without_their_reasons() {
         let error = json!({ "code": "outbox-call-invalid", "reason": "SECRET" });
@@ -102,7 +134,14 @@ mod tests {
             "replica": 0, "replicas": 4, "origin": "shop", "engine": "pbft", "service": "program",
             "fault_model": "bft", "development": false, "ready": true, "view": 0, "primary": 0,
             "height": 0, "lag": 0, "peers": [], "divergent": [], "version": "1",
-            "copy": { "url": "SECRET", "standing": "restoring", "code": "program-ended", "reason": "SECRET" },
+            "copy": {
+                "url": "SECRET", "standing": "restoring", "code": "program-ended",
+                "reason": "SECRET", "version": "SECRET", "rules": rules(),
+            },
+            "deployment": {
+                "count": 1, "version": "SECRET", "needed": 3,
+                "accepted": [{ "replica": 1, "version": "SECRET" }],
+            },
             "log": { "kept_from": 0, "code": "archive-failed", "reason": "SECRET" },
             "outbox": { "destinations": [destination], "error": error },
         }))
@@ -111,18 +150,21 @@ mod tests {
         let [public, developers, operators] =
             [Audience::Public, Audience::Developers, Audience::Operators]
                 .map(|audience| json!(status.clone().shown_to(audience)));
-        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 6, 6]);
+        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 11, 11]);
         assert_eq!(public["problems"][0]["code"], "program-ended");
         assert_eq!([&public["copy"]["code"], &public["copy"]["url"]], ["program-ended", "program"]);
     }
 
     #[test]
     fn the_public_gets_a_sequencers_code_without_its_reason() {
-        let instance = from_value(json!({ "code": "program-ended", "reason": "SECRET" })).unwrap();
+        let instance = json!({
+            "code": "program-ended", "reason": "SECRET", "version": "SECRET", "rules": rules(),
+        });
+        let instance = from_value(instance).unwrap();
         let report = SequencerReport { instance, ..SequencerReport::default() };
         let [public, operators] = [Audience::Public, Audience::Operators]
             .map(|audience| json!(report.clone().shown_to(audience)));
-        assert_eq!([&public, &operators].map(count_secrets), [0, 1]);
+        assert_eq!([&public, &operators].map(count_secrets), [0, 4]);
         assert_eq!(public["instance"]["code"], "program-ended");
     }
 }

@@ -218,6 +218,7 @@ impl Backend for MockReplicas {
 
 pub(crate) fn status() -> Status {
     Status {
+        is_public: false,
         name: None,
         replica: 0,
         replicas: 4,
@@ -276,6 +277,7 @@ impl TestGateway {
         let address = listener.local_addr().unwrap();
         let mut config = GatewayConfig::new(AUTHORITY);
         config.aliases.push(address.to_string());
+        config.cors_origins = vec!["*".to_owned()];
         change(&mut config);
         let replicas = MockReplicas::with_rules(config.chain, config.coverage.clone());
         let gateway = Gateway::new(&config, replicas.clone()).unwrap();

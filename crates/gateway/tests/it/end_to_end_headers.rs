@@ -2,7 +2,7 @@
 
 use crate::{
     backend::{AUTHORITY, TestGateway},
-    client::{header, problem, round_trip},
+    client::{Client, header, problem, round_trip},
 };
 use quorate_proof::{ChainRules, Strict, VerifyError, verify};
 
@@ -90,4 +90,14 @@ async fn a_repeated_single_value_header_is_still_refused() {
     let text = request("GET /a", "Authorization: a\r\nAuthorization: b\r\n");
     let (_, received) = round_trip(gateway.address, &text).await;
     assert_eq!(problem(&received), (400, "field-repeated".to_owned()));
+}
+
+#[tokio::test]
+async fn a_value_that_is_not_ascii_is_refused_unless_its_header_is_harmless() {
+    let gateway = start_gateway().await;
+    for (header, status) in [("X-File-Name: r\u{e9}sum\u{e9}", 400), ("Referer: /caf\u{e9}", 200)] {
+        let mut client = Client::connect(gateway.address).await;
+        client.write(request("GET /page", &format!("{header}\r\n"))).await;
+        assert_eq!(client.read("GET").await.status, status, "{header}");
+    }
 }

@@ -5,7 +5,8 @@ use crate::{
     client::{Client, header, problem, round_trip},
 };
 use quorate_gateway::{
-    Fault, Limits, OperationsBackend, Resource, ResourceBody, Status, codes, serve_operations,
+    Audience, Fault, Limits, OperationsBackend, Resource, ResourceBody, Status, codes,
+    serve_operations,
 };
 use quorate_types::Refusal;
 use std::{
@@ -24,7 +25,7 @@ struct Node {
 }
 
 impl OperationsBackend for Node {
-    async fn ready(&self) -> Result<(), Refusal> {
+    async fn ready(&self, _audience: Audience) -> Result<(), Refusal> {
         tokio::time::sleep(self.delay).await;
         if self.production { Err(codes::NOT_READY.refusal("catching up")) } else { Ok(()) }
     }
@@ -33,8 +34,8 @@ impl OperationsBackend for Node {
         "quorate_height 17\n".to_owned()
     }
 
-    async fn status(&self) -> Status {
-        backend::status()
+    async fn status(&self, audience: Audience) -> Status {
+        backend::status().shown_to(audience)
     }
 
     async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {

@@ -73,7 +73,11 @@ pub fn status(
 ) -> ProgramRules {
     let rules = version.and_then(|it| versions.rules_of(&it));
     let not_saved = fs::read_to_string(versions.path().join(NOT_SAVED_FILE)).ok();
-    let not_saved = not_saved.map(|reason| warning(NOT_SAVED, &reason));
+    let not_saved = not_saved.map(|reason| match reason.split_once(": set keep_killed") {
+        // The rest has the version's hash.
+        Some((start, _setting)) if audience == Audience::Public => warning(NOT_SAVED, start),
+        _ => warning(NOT_SAVED, &reason),
+    });
     let notices =
         version.iter().flat_map(|it| Notices::read(&versions.folder(it).join(NOTICES_FILE)).0);
     let mut warnings: Vec<_> = rules.iter().flat_map(outdated).chain(not_saved).collect();
@@ -116,4 +120,20 @@ fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
 
 fn warning(code: &str, reason: &str) -> ProgramWarning {
     ProgramWarning { code: code.to_owned(), reason: reason.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_public_learns_of_a_failed_save_but_not_the_versions_hash() {
+        let home = tempfile::tempdir().unwrap();
+        let versions = ProgramVersions::beside(&home.path().join("program"));
+        fs::create_dir_all(versions.path()).unwrap();
+        note_not_saved(&versions, "it was killed; accept the loss: set keep_killed = \"HASH\"");
+        let reason = |audience| status(&versions, None, audience).warnings.remove(0).reason;
+        assert_eq!(reason(Audience::Public), "it was killed; accept the loss");
+        assert!(reason(Audience::Operators).contains("HASH"));
+    }
 }

@@ -124,8 +124,8 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
         Err(Disturbance::Writing(self.find_deleting(probes, witnesses).await?))
     }
 
-    /// A query may differ only because another probe writes. So it blames those that differ twice in
-    /// a row, if there are any.
+    /// A query may differ only because another probe writes. So it blames those that differ twice
+    /// in a row, if there are any.
     async fn find_writing(
         &mut self,
         probes: &[Probe],

@@ -1,4 +1,4 @@
-//! Runs one rehearsal at a time, on a thread of its own, and remembers what the passes have covered.
+//! Runs one rehearsal at a time, on a thread of its own, and remembers what passes have covered.
 
 use super::{
     kinds::Covered,

@@ -1,7 +1,7 @@
 //! The order of a rehearsal's instances, and the checks that each serves.
 //!
-//! An instance replays the log, gets the probes twice, saves, and starts as the new version. Further
-//! instances start only to decide a case. If one of them fails, the switch is untested.
+//! An instance replays the log, gets the probes twice, saves, and starts as the new version.
+//! Further instances start only to decide a case. If one of them fails, the switch is untested.
 
 use super::{
     comparison::{Expectation, Expectations, Observation, UNAVAILABLE},

@@ -3,7 +3,7 @@
 use crate::api::backend::Node;
 use quorate_config::Config;
 use quorate_crypto::{KeyError, Role, SecretKey};
-use quorate_gateway::{NewAcceptance, RecordedAcceptance};
+use quorate_gateway::{Audience, NewAcceptance, RecordedAcceptance};
 use quorate_replica::acceptance::{Scope, SignedScope};
 use quorate_types::{Index, Refusal};
 use std::path::Path;
@@ -40,6 +40,7 @@ impl Node {
     pub(crate) async fn order_acceptance(
         &self,
         new: NewAcceptance,
+        sender: Audience,
     ) -> Result<RecordedAcceptance, Refusal> {
         let config = &self.config;
         if config.instance().is_none() {
@@ -48,7 +49,7 @@ impl Node {
         }
         let expected =
             self.vote_signer.sign(&operator_statement(&new, config.policy().origin_text()));
-        if !config.file().development && new.signature != Some(expected.to_string()) {
+        if self.needs_signature(sender) && new.signature != Some(expected.to_string()) {
             let detail = "accepting a difference needs the replica's keys";
             return Err(Refusal::new(403, "difference-not-signed", detail));
         }

@@ -5,8 +5,8 @@
 //! follows f + 1 others, of which one is correct and has evidence. So does a replica whose instance
 //! is broken, because a checkpoint is what repairs it.
 //!
-//! Once rehearsals have taken their share of the time, a checkpoint in which nothing is new gets the
-//! vote without one.
+//! Once rehearsals have taken their share of the time, a checkpoint in which nothing is new gets
+//! the vote without one.
 //!
 //! A dump has its own interval and its own hold, and is always rehearsed. It counts only once a
 //! call follows it, so a quiet replica orders one.

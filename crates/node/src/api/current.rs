@@ -111,7 +111,7 @@ impl Backend for CurrentNode {
 
     async fn status(&self) -> Status {
         let node = self.get();
-        node.status_for(Audience::of_gateway(node.config.file().development))
+        node.status_for(Audience::of_gateway(node.config.file().publishes_requests()))
     }
 
     fn policy(&self) -> Option<Arc<Policy>> {
@@ -134,17 +134,17 @@ impl Backend for CurrentNode {
 }
 
 impl OperationsBackend for CurrentNode {
-    async fn ready(&self) -> Result<(), Refusal> {
+    async fn ready(&self, audience: Audience) -> Result<(), Refusal> {
         let node = self.get();
-        node.not_ready_reason(&node.status.latest(), Audience::Operators).map_or(Ok(()), Err)
+        node.not_ready_reason(&node.status.latest(), audience).map_or(Ok(()), Err)
     }
 
     fn metrics_text(&self) -> String {
         self.get().metrics_text()
     }
 
-    async fn status(&self) -> Status {
-        self.get().status_for(Audience::Operators)
+    async fn status(&self, audience: Audience) -> Status {
+        self.get().status_for(audience)
     }
 
     async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
@@ -155,21 +155,27 @@ impl OperationsBackend for CurrentNode {
         self.get().set_fault(fault).await
     }
 
-    async fn deploy(&self, version: NewVersion) -> Result<StagedVersion, Refusal> {
+    async fn deploy(
+        &self,
+        version: NewVersion,
+        sender: Audience,
+    ) -> Result<StagedVersion, Refusal> {
         let version = &version;
-        self.across_epochs(
-            self.get(),
-            |node| async move { node.add_version(version.clone()).await },
-        )
+        self.across_epochs(self.get(), |node| async move {
+            node.add_version(version.clone(), sender).await
+        })
         .await
     }
 
-    async fn accept(&self, new: NewAcceptance) -> Result<RecordedAcceptance, Refusal> {
+    async fn accept(
+        &self,
+        new: NewAcceptance,
+        sender: Audience,
+    ) -> Result<RecordedAcceptance, Refusal> {
         let new = &new;
-        self.across_epochs(
-            self.get(),
-            |node| async move { node.order_acceptance(new.clone()).await },
-        )
+        self.across_epochs(self.get(), |node| async move {
+            node.order_acceptance(new.clone(), sender).await
+        })
         .await
     }
 }

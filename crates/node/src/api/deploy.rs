@@ -17,7 +17,8 @@ use own_acceptance::OwnAcceptance;
 use quorate_config::{AnswerRules, START_WAIT_MS_MAX};
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{
-    AcceptedVersion, DeploymentStatus, NewVersion, RemovedFiles, StagedVersion, UnusedStart,
+    AcceptedVersion, Audience, DeploymentStatus, NewVersion, RemovedFiles, StagedVersion,
+    UnusedStart,
 };
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
@@ -205,8 +206,12 @@ pub(crate) fn status(
 
 impl Node {
     /// Implements [`quorate_gateway::OperationsBackend::deploy`].
-    pub(crate) async fn add_version(&self, new: NewVersion) -> Result<StagedVersion, Refusal> {
-        let plan = self.check_version(&new)?;
+    pub(crate) async fn add_version(
+        &self,
+        new: NewVersion,
+        sender: Audience,
+    ) -> Result<StagedVersion, Refusal> {
+        let plan = self.check_version(&new, sender)?;
         match self.ask_for_checkpoint(plan, &new).await? {
             Some(staged) => Ok(staged),
             None => self.stage_version(plan, new).await,
@@ -361,7 +366,7 @@ impl Node {
     }
 
     /// Checks that the operator may deploy this version. Returns the plan of the current program.
-    fn check_version(&self, new: &NewVersion) -> Result<&ProgramPlan, Refusal> {
+    fn check_version(&self, new: &NewVersion, sender: Audience) -> Result<&ProgramPlan, Refusal> {
         let refuse = |detail: &str| Err(Refusal::new(409, "deploy-no-program", detail));
         let reset = self.config.instance().and_then(|instance| instance.reset.as_ref());
         let Some(ResetMethod::Program(plan)) = reset else {
@@ -371,7 +376,7 @@ impl Node {
             return refuse("this chain follows version 1 of the rules, which has no deployments");
         }
         let expected = || self.vote_signer.sign(&statement(&self.domain(), new)).to_string();
-        if !self.config.file().development && new.signature != Some(expected()) {
+        if self.needs_signature(sender) && new.signature != Some(expected()) {
             let detail = "deploying a program needs the replica's keys";
             return Err(Refusal::new(403, "deploy-not-signed", detail));
         }

@@ -62,7 +62,8 @@ impl Node {
             let receivers = self.links.linked().chain(learners).collect();
             self.inbox.notify(Notice::Approve { stance, receivers });
         }
-        *locked(&self.proposals) = Proposals { epoch: self.config.policies().epoch().0, proposals };
+        *locked(&self.proposals) =
+            Proposals { epoch: self.config.policies().epoch().0, proposals, needs_upgrade: [] };
     }
 
     /// Returns the review of one proposal, and its successors if it is valid.

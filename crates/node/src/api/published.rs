@@ -42,7 +42,7 @@ pub(crate) struct PublishedLog {
 impl PublishedLog {
     pub(crate) fn new(config: &Config, cosigner: Cosigner, reader: LogReader<FileDisk>) -> Self {
         let (me, policy) = (config.me(), config.policy().clone());
-        let shows_exchanges = config.file().development;
+        let shows_exchanges = config.file().publishes_requests();
         let peers = (!config.layer2().is_empty()).then(|| {
             let signed = SignedPeers::sign(&config.replica_links(), me, &cosigner, &policy);
             json!(signed).to_string().into()

@@ -1,8 +1,8 @@
 //! TLS 1.3 with raw public keys (RFC 7250) on both sides, each pinned to the membership.
 //!
 //! There are no certificates, names or authorities: a replica's TLS key is its identity. The
-//! application protocol (ALPN, RFC 7301) is `quorate-replica/VERSION/CHAIN` and a fixed suffix, so a
-//! handshake between different chains or link versions fails before any message is read. A peer's
+//! application protocol (ALPN, RFC 7301) is `quorate-replica/VERSION/CHAIN` and a fixed suffix, so
+//! a handshake between different chains or link versions fails before any message is read. A peer's
 //! second connection has another suffix. Then both sides compare their [`settings`], including the
 //! digest of the policy that entry 0 of the log names.
 //!
@@ -61,8 +61,8 @@ const FIRST: &str = "/versions/queues/members/reads/bare-keys/settings";
 /// The suffix of a peer's second connection.
 const BULK: &str = "/bulk/settings";
 
-const OTHER_PROTOCOL: &str = "the peer has another chain, or a release before 0.8.0; upgrade through \
-                              0.8.0, or stop all replicas for the upgrade";
+const OTHER_PROTOCOL: &str = "the peer has another chain, or a release before 0.8.0; upgrade \
+                              through 0.8.0, or stop all replicas for the upgrade";
 
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];

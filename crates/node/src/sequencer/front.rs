@@ -155,18 +155,22 @@ fn check_role(status: &SequencerStatus, or_standby: bool) -> Result<(), Refusal>
 }
 
 impl SequencerOperations for Front {
-    async fn operators_status(&self) -> Result<SequencerPage, Refusal> {
-        self.status_page(Audience::Operators).await
+    async fn status_for(&self, audience: Audience) -> Result<SequencerPage, Refusal> {
+        self.status_page(audience).await
     }
 
-    async fn in_service(&self) -> Result<(), Refusal> {
+    async fn in_service(&self, audience: Audience) -> Result<(), Refusal> {
         let status = self.status().await?.sequencer;
         check_role(&status, true)?;
         // An operator who restarts one sequencer after the other must wait for the program too.
         let is_down = |it: &InstanceStatus| it.next.is_none() || it.is_down;
         let Some(down) = status.instance.filter(is_down) else { return Ok(()) };
         let starting = || "the service's program is starting or being restored".to_owned();
-        Err(codes::NOT_READY.refusal(down.problem.map_or_else(starting, |it| it.reason)))
+        let reason = down.problem.map_or_else(starting, |problem| match audience {
+            Audience::Public => format!("its instance does not serve: {}", problem.code),
+            _ => problem.reason,
+        });
+        Err(codes::NOT_READY.refusal(reason))
     }
 
     async fn deploy(&self, new: NewVersion) -> Result<StagedVersion, Refusal> {
@@ -225,7 +229,7 @@ impl Sequencer for Front {
             }
             None if path == "policies" => Ok(page(200, TEXT, self.policies().text())),
             None if path == "status" => {
-                let audience = Audience::of_gateway(self.config.borrow().is_development());
+                let audience = Audience::of_gateway(self.config.borrow().publishes_requests());
                 self.status_page(audience).await
             }
             None if path == "readyz" => self.ready().await,

@@ -8,7 +8,11 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, RemovedFiles, StagedVersion, UnusedStart};
-use quorate_host::{DEPLOY_MISSING, program::FURTHER_FOLDER, rehearsal::DiscardedRoutes};
+use quorate_host::{
+    DEPLOY_MISSING,
+    program::{FURTHER_FOLDER, Preamble},
+    rehearsal::DiscardedRoutes,
+};
 use quorate_node::sign_version;
 use std::path::Path;
 
@@ -174,12 +178,17 @@ impl Proposal<'_> {
             answered => return answered,
         };
         let hints = hints::ask(&self.target.peers, self.authorities).await;
+        // Gateways show only that there are variables.
+        let has_variables = hints.iter().any(|hint| Preamble::of(hint).env_file.is_some());
         match self.send(endpoint, &NewVersion { hints, ..request.clone() }).await {
             Err(failure) if LACKS_INPUT.contains(&&*failure.code) => Err(failure.hint(
                 "the other members' version has that option, perhaps from an earlier deployment, \
                  and you have passed none or another file; no vote was cast",
             )),
-            // An older release refuses the hints themselves.
+            Err(_) if has_variables && request.env_file.is_none() => Err(refusal.hint(
+                "the other members' version has variables, perhaps from an earlier deployment; \
+                 pass them with --env-file. No vote was cast",
+            )),
             Err(_) => Err(refusal),
             supplied => supplied,
         }

@@ -88,6 +88,12 @@ pub(super) async fn check_replicas(
             notes.extend(unchecked(endpoint, asked));
             continue;
         };
+        if status.is_public {
+            let message = format!("{endpoint} does not take you for its operator");
+            return Err(Failure::failed("deploy-config", message).hint(
+                "run this on the replica's machine or in its container, as its user or root",
+            ));
+        }
         sequencers.extend(status.layer2.into_iter().flat_map(|it| it.sequencers).map(|it| it.url));
         if let Some(instance) = status.instance.filter(|it| it.version.is_some()) {
             lacks_version |= instance.code.as_deref() == Some(DEPLOY_MISSING);

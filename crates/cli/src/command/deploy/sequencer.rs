@@ -95,6 +95,9 @@ pub(super) async fn wait_for_all(
     for SequencerStatus { name, url, .. } in sequencers {
         let endpoint = parse_url(url)?.endpoint;
         match status::fetch_sequencer(authorities, &endpoint).await {
+            Ok(report) if report.instance.as_ref().is_some_and(is_private) => {
+                console.note(format_args!("{name} shows its version only to its operator"));
+            }
             Ok(_) => {
                 Watch { version, was_required, is_decided: true }
                     .wait(authorities, &endpoint)
@@ -106,6 +109,10 @@ pub(super) async fn wait_for_all(
         }
     }
     Ok(())
+}
+
+fn is_private(instance: &quorate_gateway::SequencerInstance) -> bool {
+    instance.state == "in-step" && instance.version.is_none()
 }
 
 impl Watch<'_> {

@@ -2,7 +2,7 @@
 
 use crate::{Failure, runtime::own_binary};
 use quorate_system::Restart;
-use std::{fs::OpenOptions, io, path::Path, process::Stdio, time::Duration};
+use std::{io, path::Path, process::Stdio, time::Duration};
 use tokio::process::Command;
 
 /// The restart policy for replicas and sequencers.
@@ -10,8 +10,7 @@ pub(super) const RESTART: Restart = Restart::after(Duration::from_secs(3));
 
 /// Returns the command that runs `subcommand` with a configuration, and appends to a log file.
 pub(super) fn command(subcommand: &str, config: &Path, log: &Path) -> Result<Command, Failure> {
-    let file = OpenOptions::new().create(true).append(true).open(log);
-    let file = file.map_err(|error| Failure::file(log, &error))?;
+    let file = crate::log::open(log).map_err(|error| Failure::file(log, &error))?;
     let mut command = Command::new(own_binary());
     command.args([subcommand, "--with-parent", "--config"]).arg(config);
     command.stdout(Stdio::null()).stderr(file);

@@ -247,7 +247,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "policy-changed":
         "The gateway serves a different policy than the one that is trusted for it. Either \
          another cluster now has this address, or someone is impersonating the cluster. Only if \
-         you know that the cluster was set up again, run `quorate policy forget URL`.";
+         its operators confirm that it was set up again, pin their file with `quorate policy pin`.";
     "proxy-url":
         "A gateway URL for `quorate proxy` has a path or a query. The proxy forwards the client's \
          own, so give only the scheme, host and port.";
@@ -353,7 +353,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          operator who accepts must state it.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
-         $QUORATE_POLICY.";
+         $QUORATE_POLICY, or pin it for a gateway with `quorate policy pin`. Get it from the \
+         service's operators: one faulty gateway could serve keys of its own.";
     "policy-unserved":
         "The URL serves no policy at /.well-known/quorate/policy. Either it is not a Quorate \
          gateway, or a proxy hides that path. Check the URL, or pass the policy with --policy.";

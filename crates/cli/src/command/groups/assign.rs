@@ -3,7 +3,6 @@
 use crate::{
     Console, Exit, Failure, arguments::parse_url, policies, setup::failure, trust::PolicyArgument,
 };
-use quorate_client::Ground;
 use quorate_config::joint::change::draw::read_candidate;
 use quorate_groups::draw::Seed;
 use quorate_host::program::quote_for_shell;
@@ -36,10 +35,7 @@ impl Assign {
             .map(|path| Ok((path, read_candidate(path).map_err(|it| failure(&it))?)));
         let candidates: Vec<_> = read.collect::<Result<_, Failure>>()?;
         let endpoint = parse_url(&self.url)?.endpoint;
-        let trusted = self.policy.find(&endpoint).await?;
-        if trusted.ground == Ground::FirstUse {
-            console.note("note: without --policy, only the gateway vouches for the groups");
-        }
+        let trusted = self.policy.find(&endpoint)?;
         let mut tree = policies::trusted(&trusted)?;
         policies::follow(&mut tree, &endpoint, &self.policy.authorities()).await?;
         let (seed, mut lines, mut members) = (&self.draw, Vec::new(), Vec::new());

@@ -1,11 +1,6 @@
 //! `quorate groups order`: asks the ordering group for its last rounds.
 
-use crate::{
-    Console, Exit, Failure,
-    arguments::parse_url,
-    status,
-    trust::{self, PolicyArgument},
-};
+use crate::{Console, Exit, Failure, arguments::parse_url, status, trust::PolicyArgument};
 use quorate_client::{Call, Client, Options, SendError};
 use quorate_groups::{ROUNDS_PATH, Round};
 use serde_json::json;
@@ -28,7 +23,7 @@ pub(crate) struct Order {
 impl Order {
     pub(super) async fn run(self, console: &Console) -> Result<Exit, Failure> {
         let (gateway, authorities) = (parse_url(&self.url)?.endpoint, self.policy.authorities());
-        let trusted = self.policy.find(&gateway).await?;
+        let trusted = self.policy.find(&gateway)?;
         let policy = trusted.policy.ordering_part().ok_or_else(|| {
             Failure::usage("order-missing", "this policy has no ordering group")
                 .hint("only the engine ring has one")
@@ -45,7 +40,6 @@ impl Order {
             SendError::NotVerified(_) => Failure::not_verified(error.code().to_owned(), &error),
             _ => Failure::failed("order-down", format!("the ordering group: {error}")),
         })?;
-        trust::pin_on_first_use(&trusted, &gateway, console)?;
         let rounds: Vec<Round> =
             serde_json::from_slice(&answer.response.body).map_err(|error| {
                 Failure::failed("order-request", format!("no list of rounds: {error}"))

@@ -2,7 +2,6 @@
 
 use super::{PolicyArgument, block_on, parse_url};
 use crate::{Console, Exit, Failure, policies};
-use quorate_client::Ground;
 use quorate_proof::{EpochProof, PolicyChain, PolicyTree};
 use std::path::PathBuf;
 
@@ -25,13 +24,13 @@ impl Chain {
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let urls = self.urls.iter().map(|it| parse_url(it)).collect::<Result<Vec<_>, _>>()?;
         let mut chain = match (urls.first(), self.policy.given()) {
-            (Some(url), _) => {
-                let trusted = block_on(self.policy.find(&url.endpoint))??;
-                if trusted.ground == Ground::FirstUse {
+            (Some(url), _) => match self.policy.find_if_any(&url.endpoint)? {
+                Some(trusted) => policies::trusted(&trusted)?,
+                None => {
                     console.note("note: without --policy, only the gateway vouches for this chain");
+                    PolicyTree::of(block_on(self.policy.served(&url.endpoint))??)?
                 }
-                policies::trusted(&trusted)?
-            }
+            },
             (None, Some(path)) => policies::read(&path)?,
             (None, None) => policies::read(&self.trust[0])?,
         };

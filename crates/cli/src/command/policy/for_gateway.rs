@@ -8,7 +8,7 @@ use crate::{
     arguments::parse_url,
     files,
     runtime::block_on,
-    trust::{PolicyArgument, pin_on_first_use, transport_hint},
+    trust::{PolicyArgument, transport_hint},
 };
 use quorate_client::{Call, Endpoint, plain_with};
 use quorate_proof::{Checkpoint, Policy, Strict, VerifierKey, verify_checkpoint};
@@ -31,13 +31,12 @@ impl ForGateway {
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let endpoint = parse_url(&self.url)?.endpoint;
         files::check_is_url(&self.url)?;
-        let trusted = block_on(self.policy.find(&endpoint))??;
+        let trusted = self.policy.find(&endpoint)?;
         let checkpoint = block_on(self.fetch_head(&endpoint))??;
         let policy = trusted.policy.for_origin(&checkpoint.origin).unwrap_or(&trusted.policy);
         verify_checkpoint(policy, &Strict, &checkpoint).map_err(|error| {
             Failure::not_verified(error.code(), format!("the head of {endpoint}: {error}"))
         })?;
-        pin_on_first_use(&trusted, &endpoint, console)?;
         let text = without_other_logs(policy, &checkpoint);
         console.result(&serde_json::json!({ "text": text }), &text);
         Ok(Exit::Done)

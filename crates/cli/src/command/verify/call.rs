@@ -30,8 +30,7 @@ pub(super) fn run(
     check_age(verdict.facts.time, options.max_age.or(Some(CALL_AGE_MS_MAX / 1_000)))
         .map_err(|it| it.hint("to check a call from the past, raise --max-age"))?;
     // Its age and its ID make a call fresh, although a fetch has no idempotency key.
-    let report =
-        VerdictReport::new(&quorate_proof::Verdict { fresh: true, ..verdict }, &origin, false);
+    let report = VerdictReport::new(&quorate_proof::Verdict { fresh: true, ..verdict }, &origin);
     let mut result = json!(report);
     (result["destination"], result["id"]) = (name.destination().into(), name.id().into());
     result["ended"] = has_ended.into();

@@ -276,7 +276,7 @@ pub fn settings_left_behind(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static 
     let mut own_aliases = old.aliases.iter().filter(|alias| !is_gateway(alias));
     let differences = [
         ("aliases", own_aliases.any(|alias| !new.aliases.contains(alias))),
-        ("cors_origins", old.cors_origins != new.cors_origins),
+        ("cors_origins", old.allowed_origins() != new.allowed_origins()),
         ("counter_socket", old.counter_socket != new.counter_socket),
         ("counter_user", old.counter_user != new.counter_user),
         ("copy.start_timeout_ms", old.instance.start_timeout_ms != new.instance.start_timeout_ms),

@@ -36,6 +36,16 @@ pub(crate) fn of(file: &ConfigFile) -> Settings {
             settings.insert(field, value);
         }
     }
+    without_variables(settings)
+}
+
+/// A membership config is public forever, and the hash of the variables would confirm a guess.
+fn without_variables(mut settings: Settings) -> Settings {
+    for rule in settings.get_mut("copy.agree").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Value::String(rule) = rule {
+            quorate_gateway::hide_variables(rule);
+        }
+    }
     settings
 }
 
@@ -51,7 +61,7 @@ pub(crate) fn difference(file: &ConfigFile, published: &Settings) -> Option<Sett
 
 /// Returns all published settings that differ from this file's. `join` writes them all.
 pub(super) fn differences(file: &ConfigFile, published: &Settings) -> Vec<SettingDifference> {
-    let (mut own, mut published) = (of(file), published.clone());
+    let (mut own, mut published) = (of(file), without_variables(published.clone()));
     // Each member begins with another gateway of a group.
     for settings in [&mut own, &mut published] {
         let groups = settings.get_mut("groups.gateways").and_then(Value::as_table_mut);

@@ -82,9 +82,11 @@ fn is_acceptance(response: &ReceivedResponse) -> bool {
     response.status < if has_other_credentials { 300 } else { 400 }
 }
 
-/// A gateway's mere claim must not cause a second execution.
+/// Whether another request has used the call's key. A gateway that falsely withholds a response
+/// gains nothing, because it could repeat the call itself.
 fn proves_other_request(error: &SendError) -> bool {
     matches!(error, SendError::NotVerified(_)) && error.code() == "field-unbound"
+        || error.code() == quorate_gateway::codes::ANSWER_WITHHELD.name
 }
 
 fn problem(error: SendError) -> CallProblem {

@@ -61,6 +61,7 @@ fn the_parent_of_a_process_is_known() {
 /// The ABCI server of a replica whose peers are silent.
 struct Fixture {
     server: Arc<Server>,
+    sealer: crate::cometbft::envelope::Sealer,
     carrier: Arc<BodyCarrier>,
     notices: Arc<Mutex<Vec<CometBftNotice>>>,
     passed: watch::Sender<Option<u64>>,
@@ -108,7 +109,10 @@ impl Fixture {
             }),
         };
         let parts = Arc::new(server_parts(config, &keys(config), replica).unwrap());
+        let (member, signer, domain) =
+            (config.me(), keys(config).vote_signer(), parts.domain.clone());
         Self {
+            sealer: crate::cometbft::envelope::Sealer { member, signer, domain },
             server: Arc::new(Server::new(parts, None)),
             carrier,
             notices,
@@ -148,7 +152,8 @@ impl Fixture {
 
     /// Returns the server's proposal for this pool.
     async fn propose(&self, pool: &[Bytes]) -> Vec<Bytes> {
-        let request = PrepareProposal { max_tx_bytes: 1 << 20, txs: pool.to_vec(), height: 5 };
+        let txs = pool.iter().map(|tx| self.sealer.seal(5, tx).into()).collect();
+        let request = PrepareProposal { max_tx_bytes: 1 << 20, txs, height: 5 };
         match self.server.answer(Some(RequestKind::PrepareProposal(request)), &mut 0).await.unwrap()
         {
             ResponseKind::PrepareProposal(proposal) => proposal.txs,

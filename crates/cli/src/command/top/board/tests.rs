@@ -16,6 +16,7 @@ fn status(id: u16) -> Status {
         operations: operations(id),
     };
     Status {
+        is_public: false,
         name: None,
         replica: id,
         replicas: 4,

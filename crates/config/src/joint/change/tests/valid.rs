@@ -150,7 +150,7 @@ fn a_key_in_two_groups_gets_a_warning_and_leaves_their_chains_usable() {
 
     let pins = quorate_client::Pins::at(second.folders.dir("pins"));
     let endpoint = quorate_client::Url::parse("https://shop.example").unwrap().endpoint;
-    pins.add(&endpoint, known.root()).unwrap();
+    pins.replace(&endpoint, known.root()).unwrap();
     pins.replace_with_chain(&endpoint, &known).unwrap();
     assert_eq!(pins.find(&endpoint).unwrap(), Some(current));
 }

@@ -1,4 +1,4 @@
-//! Lists what an image has changed outside its volumes. Its overlay holds that until the next start.
+//! Lists what an image has changed outside its volumes. Its overlay holds that until it restarts.
 //!
 //! Caches, logs and other files that nobody expects to last are left out.
 
