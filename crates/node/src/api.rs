@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `current` | passes each call to the current epoch, and repeats it in the next |
 //! | `backend` | submits requests, and reports status and metrics |
+//! | `repeated` | keeps a client from getting the response to another's key |
 //! | `problems` | lists the faults of this member |
 //! | `members`, `policies` | follow proposals to change members; serve the policies of all groups |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
@@ -32,6 +33,7 @@ mod policies;
 pub(crate) mod probes;
 mod problems;
 pub(crate) mod published;
+pub(crate) mod repeated;
 pub(crate) mod router;
 pub(crate) mod sequencers;
 mod sites;

@@ -257,6 +257,7 @@ fn mistakes_change_nothing_and_removed_keys_stop_counting() {
     );
     let mut members = Consortium::start(&user, port, &[0, 1, 2, 3]);
     let url = members.url(0);
+    user.line(&format!("policy pin {POLICY} {url}")).exits(0);
     user.line(&format!("curl -X PUT -d tea --save saved {url}/kv/a")).exits(0);
     members.operate(1, "archive --out archive").exits(0);
     check_mistakes(&members);

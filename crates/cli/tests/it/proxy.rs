@@ -175,7 +175,7 @@ fn an_unchanged_client_gets_the_verified_response_and_no_uncovered_header() {
     let [request] = &injecting.requests()[..] else { panic!("one request") };
     assert_eq!((request.path.as_str(), request.query.as_str()), ("/kv/a", "?x=%20&y"));
     assert_eq!(request_header(request, "host"), Some(NAME));
-    assert_eq!(request_header(request, "idempotency-key").unwrap().len(), 34);
+    assert_eq!(request_header(request, "idempotency-key").unwrap().len(), 41);
     assert_eq!(request_header(request, "prefer"), Some("proof=inline, return=minimal"));
     assert_eq!(request_header(request, "x-extra"), Some("kept"));
     assert_eq!(request_header(request, "x-hop"), None);

@@ -55,7 +55,8 @@ fn no_option_header_or_used_key_makes_a_read_older_than_was_asked() {
     let (user, port) = (User::new(), free_ports().to_string());
     let dev = Dev::start(&user, &["--dir", "c", "--port", &port]);
     let gateway = gateway(&dev.event("ready"), 0);
-    let (url, key) = (format!("{gateway}/kv/a"), "Idempotency-Key:one-that-is-used-more-than-once");
+    let (url, key) =
+        (format!("{gateway}/kv/a"), "Idempotency-Key:secret-that-is-used-more-than-once");
     let curl = |options: &str| user.line(&format!("curl --output json {options} {url}"));
     curl("-X PUT -d old").exits(0);
     curl(&format!("--save old -H {key} -H Cookie:a")).exits(0);

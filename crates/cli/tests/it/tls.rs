@@ -145,7 +145,8 @@ fn only_the_configured_origins_pass_a_gateways_cors_check() {
     };
     assert_eq!(preflight(0, "https://app.example").as_deref(), Some("https://app.example"));
     assert_eq!(preflight(0, "https://other.example"), None);
-    assert_eq!(preflight(1, "https://other.example").as_deref(), Some("*"));
+    assert_eq!(preflight(1, "https://app.example"), None);
+    assert!(preflight(1, "http://localhost:5173").is_some(), "this chain is for development");
     assert_eq!(dev.stop(), Some(0));
 }
 
@@ -201,6 +202,7 @@ fn clients_reach_a_gateway_over_tls_if_they_trust_its_issuer() {
     let run = curl(&["--cacert", two]).fails(1, "tls-untrusted");
     assert!(run.stderr.contains("--cacert"), "{run:?}");
     let elsewhere = format!("https://127.0.0.2:{base}/kv/tea");
+    user.run(&["policy", "pin", "c/policy.txt", &elsewhere]).exits(0);
     if user.run(&["curl", "--cacert", one, &elsewhere]).stderr.contains("connect") {
         skip("the gateway does not listen on 127.0.0.2");
     } else {
@@ -214,7 +216,8 @@ fn clients_reach_a_gateway_over_tls_if_they_trust_its_issuer() {
     assert_eq!(run.stdout, "hot");
     assert!(run.stderr.contains("tls-untrusted"), "{run:?}");
     let no_tls = plain.replace("http:", "https:");
-    user.run(&["curl", "--cacert", one, &no_tls]).fails(1, "tls-handshake");
+    user.run(&["curl", "--policy", "c/policy.txt", "--cacert", one, &no_tls])
+        .fails(1, "tls-handshake");
 
     let given = ["--policy", "c/policy.txt", "--cacert", one];
     let bench = ["bench", "--verify", "--target", &tls_url, "--connections", "2"];
@@ -232,19 +235,19 @@ fn clients_reach_a_gateway_over_tls_if_they_trust_its_issuer() {
 
 #[test]
 fn every_command_that_suggests_cacert_uses_it() {
-    let user = User::new();
+    let (user, _base) = initialised();
     // The file is read before anything is sent, so an error about it shows that it is used.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
     for command in [
         &["status"][..],
         &["top"],
-        &["curl"],
-        &["audit"],
+        &["curl", "--policy", "c/policy.txt"],
+        &["audit", "--policy", "c/policy.txt"],
         &["policy", "show"],
         &["deploy", "--run", "app"],
         &["fault", "clear", "r0", "--url"],
-        &["receipt", "00", "--from"],
+        &["receipt", "--policy", "c/policy.txt", "00", "--from"],
     ] {
         let run = user.run(&[command, &[&url, "--cacert", "missing.pem"]].concat());
         assert!(run.fails(1, "tls-authorities").stderr.contains("missing.pem"), "{command:?}");

@@ -27,7 +27,7 @@ use quorate_crypto::VoteSigner;
 use quorate_gateway::{
     AnswerStatus, Audience, Counters, Fault, InstanceStatus, LaneSummary, LastHead, LogStatus,
     PeerStatus, ProgramWarning, Resource, ResourceBody, Status, TimedResponse, Timing, codes,
-    proposals::Proposals, wait_for_response, withheld_refusal,
+    proposals::Proposals, wait_for_response,
 };
 use quorate_host::{
     InstanceState, READ_ROUTE_WRITES,
@@ -40,10 +40,6 @@ use quorate_host::{
 };
 use quorate_ledger::FileDisk;
 use quorate_proof::{GroupId, ReadKind, idempotency};
-use quorate_proof::{
-    call::CALL_PROOF,
-    repeated::{Withheld, answers_call, check_repeated, may_be_forced},
-};
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{
     ReplicaStatus, Reply, Ticket,
@@ -531,7 +527,6 @@ impl Node {
         since: Option<Index>,
     ) -> Result<TimedResponse, Refusal> {
         self.status.metrics.requests.inc_by(since.is_none().into());
-        self.check_may_be_forced(&request)?;
         self.refusal_of_outsider().map_or(Ok(()), Err)?;
 
         let started = Instant::now();
@@ -548,7 +543,7 @@ impl Node {
         let outage = self.status.reachability.outage().or_else(|| self.order_outage());
         let refusal = self.refusal_after_split(&request, since, outage)?;
         let is_queued = refusal.is_none();
-        let submit = Submit { ticket, request: Arc::clone(&request), refusal, since };
+        let submit = Submit { ticket, request, refusal, since };
         if self.inbox.submit(submit).is_err() {
             self.replies.cancel(ticket);
             self.status.metrics.refused.inc();
@@ -586,41 +581,7 @@ impl Node {
         if let Some(refusal) = instance.and_then(|it| it.explain_unanswered(&proven.response)) {
             return Err(refusal);
         }
-        self.check_is_for(&request, &proven).await?;
         Ok(TimedResponse { proven: self.faults.serve(proven), timing })
-    }
-
-    /// With layer 2, anybody who knows a forced request's key can fetch its response.
-    fn check_may_be_forced(&self, request: &Request) -> Result<(), Refusal> {
-        let is_forced =
-            !self.config.layer2().is_empty() && !request.path.starts_with("/.well-known/quorate");
-        if !is_forced || may_be_forced(request) {
-            return Ok(());
-        }
-        Err(codes::KEY_FORM.refusal(
-            "whoever guesses the Idempotency-Key of a forced request can read its response; use a \
-             UUID, or a random key that begins with `secret-`",
-        ))
-    }
-
-    /// Refuses a response that was first given to what may be another client's request.
-    async fn check_is_for(&self, request: &Request, proven: &Proven) -> Result<(), Refusal> {
-        let Err(cause) = check_repeated(request, &proven.response, &proven.facts.salt) else {
-            return Ok(());
-        };
-        // The retry's own entry binds only the retry's headers.
-        if let Withheld::Credentials(Some(first)) = cause
-            && request.field(CALL_PROOF).is_some()
-        {
-            // A false refusal would make the caller send its call again, under another key.
-            let first = self.read_log(move |log| log.exchange(first)).await?.ok_or_else(|| {
-                codes::ANSWER_PRUNED.refusal("this replica lacks the first request; ask another")
-            })?;
-            if answers_call(&first.response) {
-                return Ok(());
-            }
-        }
-        Err(withheld_refusal(&cause))
     }
 
     pub(super) async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {

@@ -64,10 +64,16 @@ impl CurrentNode {
 impl Backend for CurrentNode {
     async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
         let (request, node, mut since) = (Arc::new(request), self.get(), None);
+        if !node.config.layer2().is_empty() {
+            super::repeated::check_may_be_forced(&request)?;
+        }
         let certified = Index(node.status.certified_size());
         let attempt = |node: Node| {
             let (request, since) = (request.clone(), since.replace(certified));
-            async move { node.order(request, since).await }
+            async move {
+                let response = node.order(Arc::clone(&request), since).await?;
+                node.check_is_for(&request, &response.proven).await.map(|()| response)
+            }
         };
         self.across_epochs(node, attempt).await
     }

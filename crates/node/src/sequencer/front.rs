@@ -194,6 +194,9 @@ impl SequencerOperations for Front {
 
 impl Sequencer for Front {
     async fn send(&self, request: Request, settled: bool) -> Result<SequencerResponse, Refusal> {
+        if request.body.len() > quorate_rollup::thresholds::INLINE_BYTES_MAX {
+            crate::api::repeated::check_may_be_forced(&request)?;
+        }
         // The sequencer's thread then finds the verdict, and answers a wrong signature itself.
         self.signatures.verify(&request);
         let retry = settled.then(|| request.clone());

@@ -33,7 +33,10 @@ fn check_retries(first: &str, second: &str, path: &str) {
         let other = put(second, "", "a=bob", "3");
         let text = text_of(&other);
         assert!(other.status >= 400 && !text.contains("ada"), "{credential}: {other:?}");
-        assert!(text.contains("answer-withheld") || text.contains("answered-before"), "{text}");
+        // A sequencer takes other credentials for another request.
+        let is_reused = first == second && credential != "x-api-key";
+        let code = if is_reused { "idempotency-key-reused" } else { "answer-withheld" };
+        assert!(text.contains(code), "{credential}: {text}");
     }
     let put = |url, value| {
         let key = ("idempotency-key", "secret-7c9e6679742540de944b");

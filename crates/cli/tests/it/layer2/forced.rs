@@ -16,8 +16,10 @@ fn send(gateway: &str, call: Call) -> ReceivedResponse {
 }
 
 fn put(name: &str) -> Call {
-    let headers =
-        [("prefer", "proof=final".to_owned()), ("idempotency-key", format!("\"{name:x<32}\""))];
+    let headers = [
+        ("prefer", "proof=final".to_owned()),
+        ("idempotency-key", format!("\"secret-{name:x<32}\"")),
+    ];
     let headers = headers.map(|(name, value)| (name.to_owned(), value)).to_vec();
     Call { method: "PUT".to_owned(), fields: headers, ..Call::get(format!("/kv/{name}"), "?") }
 }
