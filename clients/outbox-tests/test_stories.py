@@ -198,11 +198,11 @@ def test_only_a_call_with_a_deadline_waits_for_credentials(shop):
     assert [shop.fetch(it)[1].get("call-retry") for it in ids] == ["401, 407", None, "407"]
 
 
-def test_further_statuses_are_retried_but_not_after_a_rollback(shop):
+def test_further_statuses_are_retried(shop):
     [call_id] = shop.act(call(retry=[404, 403]))
-    for is_released, retried in [(False, "401, 407, 403, 404"), (True, None)]:
-        shop.start(shop.save(), is_released)
-        assert [shop.fetch(call_id)[1].get("call-retry") for _ in range(2)] == [retried] * 2
+    shop.start(shop.save())
+    retried = [shop.fetch(call_id)[1].get("call-retry") for _ in range(2)]
+    assert retried == ["401, 407, 403, 404"] * 2
 
 
 def test_neither_a_fetch_nor_the_result_of_another_destination_changes_state(shop):
@@ -261,16 +261,15 @@ def test_the_window_has_a_cap_and_shrinks_after_timely_runs(shop):
     assert shop.handled() == ["job"] * 65
 
 
-@pytest.mark.parametrize("is_released", [False, True])
-def test_jobs_run_once_after_a_dump_is_restored(shop, is_released):
+def test_jobs_run_once_after_a_dump_is_restored(shop):
     shop.act(*(at(shop.now + step * HOUR + 1, name) for step, name in enumerate("abc")))
     shop.drain(SECOND)
-    shop.start({"text": shop.save()["text"]}, is_released)
+    shop.start({"text": shop.save()["text"]})
     shop.act(at(shop.now + 3 * HOUR, "d"))
     shop.drain(HOUR)
     shop.start(shop.save())
     shop.drain(3 * HOUR)
-    shop.start(shop.save(), is_released=True)
+    shop.start(shop.save())
     shop.drain()
     assert shop.handled() == list("abcd")
 
@@ -365,26 +364,6 @@ def test_released_calls_and_jobs_are_migrated(shop):
     shop.poll(HOUR)
     for call_id in ids:
         assert_deadline(shop, call_id, deadline)
-
-
-def test_a_rollback_and_a_second_upgrade_lose_nothing(shop):
-    shop.act(call(context="lost", deadlineMs=1), at(shop.now, "taken"))
-    keyed, kept = shop.act(call("6162", key="7", isHex=True), call())
-    deadline = shop.now + 23 * HOUR
-    shop.poll(2 * MINUTE)
-    shop.start(shop.save(), is_released=True)
-    assert shop.drain(MINUTE) == [keyed, kept]
-    _, headers, body = shop.fetch(keyed)
-    assert body == b"ab" and "call-retry" not in headers
-    shop.settle(keyed)
-    shop.act(call(), at(shop.now + HOUR, "later"))
-    waiting = shop.drain()
-    shop.start(shop.save())
-    assert shop.drain() == waiting
-    assert shop.handled() == ["taken", "call", "lost"] and shop.events[-1][1] == EXPIRED
-    shop.drain(HOUR)
-    assert shop.handled()[3:] == ["later"] and "already used" in shop.act(call(key="7"))
-    assert_deadline(shop, kept, deadline)
 
 
 def test_options_and_bytes_survive_a_restart(shop):

@@ -126,8 +126,6 @@ pub enum Timer<T> {
     Batch,
     /// Send the state transfer's request to another peer.
     Sync,
-    /// Stop waiting for the cosignatures of the chain's first members.
-    Cosign,
     /// Propose an outcome without waiting for the remaining reports.
     Reports,
     /// A representative has waited long enough for its site's last outcome reports.

@@ -9,7 +9,6 @@
 //! makes the head stable (rule `global-stable`).
 
 mod aggregates;
-pub(crate) mod first_members;
 
 use crate::{
     config::Config,
@@ -18,7 +17,6 @@ use crate::{
     port::{Reply, Ticket},
 };
 use aggregates::Aggregates;
-use first_members::FirstMembers;
 use quorate_crypto::{Cosigner, Verifier};
 use quorate_proof::{
     Policy, SignatureCheck, aggregate::Sum, cosignature_message, head_text, read::ReadStatement,
@@ -192,7 +190,6 @@ pub(crate) struct Certifier {
     recent: BTreeMap<Slot, Arc<StableCertificate>>,
     accused: BTreeSet<ReplicaId>,
     epoch: Epoch,
-    first_members: Option<Box<FirstMembers>>,
     aggregates: Option<Aggregates>,
     window: u64,
 }
@@ -215,7 +212,6 @@ impl Certifier {
             accused: BTreeSet::new(),
             window: config.window,
             epoch: config.epoch(),
-            first_members: FirstMembers::of(config),
         }
     }
 
@@ -288,11 +284,7 @@ impl Certifier {
     /// Whether a peer's cosignature could still be useful.
     pub(crate) fn wants(&self, from: ReplicaId, cosign: &Cosign) -> bool {
         if cosign.slot <= self.stable_slot() {
-            return self.contradicts(from, cosign)
-                || self
-                    .first_members
-                    .as_ref()
-                    .is_some_and(|it| it.is_back(from, cosign.slot, self.stable_slot()));
+            return self.contradicts(from, cosign);
         }
         match self.open.get(&cosign.slot) {
             Some(open)
@@ -381,11 +373,7 @@ impl Certifier {
             return Ok(None);
         }
         if cosign.slot <= self.stable_slot() {
-            self.first_members.iter_mut().for_each(|it| it.await_again(from));
-            return Ok(self
-                .contradicts(from, &cosign)
-                .then(|| self.convict(from, cosign))
-                .flatten());
+            return Ok(self.convict(from, cosign));
         }
         let Some(open) = self.open.get_mut(&cosign.slot) else {
             self.early.entry(cosign.slot).or_default().insert(from, cosign);
@@ -616,21 +604,6 @@ impl Certifier {
         Some((ExecProof { head, time, signatures }, replies))
     }
 
-    /// Returns whether a wait for the chain's first members begins.
-    pub(crate) fn start_wait(&mut self) -> bool {
-        let stable = self.stable_slot();
-        self.first_members.as_mut().is_some_and(|it| it.start_timer(stable))
-    }
-
-    /// Certifies the slot that has waited, with the cosignatures that it has.
-    pub(crate) fn end_wait(&mut self) -> Certification {
-        let Some(first) = &mut self.first_members else { return Ok(None) };
-        let timed = first.take_timed().and_then(|it| self.open.get_key_value(&it));
-        let Some((&slot, open)) = timed else { return Ok(None) };
-        first.give_up(&open.signed);
-        self.stabilise(slot)
-    }
-
     fn stabilise(&mut self, slot: Slot) -> Certification {
         let Some(open) = self.open.get(&slot) else { return Ok(None) };
         let committee = self.committee;
@@ -648,14 +621,6 @@ impl Certifier {
         let mut cosignatures: Vec<_> =
             sites.flat_map(|site| open.of_site(committee, site)).collect();
         cosignatures.sort_unstable_by_key(|it| it.replica);
-        if let Some(first) = &mut self.first_members {
-            if first.holds(slot, &open.signed) {
-                return Ok(None);
-            }
-            let all =
-                open.signed.iter().map(|(&replica, &signature)| Cosignature { replica, signature });
-            cosignatures = all.collect();
-        }
         let certificate = open.recorded.certificate(cosignatures).map(Arc::new);
         Ok(certificate.map(|certificate| self.settle(certificate)))
     }

@@ -7,14 +7,13 @@
 //! snapshot stores entries ahead of execution. It then installs the snapshot, or discards them.
 
 use super::{
-    certify::{Certification, Certifier, first_members},
+    certify::{Certification, Certifier},
     execute::{Diverged, Executed, Execution, ExecutionRules},
     order::Ordered,
     record::{Recorded, Recorder},
     signatures::Signatures,
 };
 use crate::{
-    Timer,
     certify::OwnHeadMismatch,
     config::Config,
     epochs::names_policy,
@@ -206,16 +205,6 @@ impl Log {
 
     pub(crate) fn take_early_cosigns(&mut self, slot: Slot) -> BTreeMap<ReplicaId, Cosign> {
         self.certifier.take_early(slot)
-    }
-
-    pub(crate) fn arm_cosign_timer<P: Protocol>(&mut self, out: &mut Effects<P>) {
-        if self.certifier.start_wait() {
-            out.push(Effect::Timer { timer: Timer::Cosign, after: Some(first_members::WAIT) });
-        }
-    }
-
-    pub(crate) fn on_cosign_timer(&mut self) -> Certification {
-        self.certifier.end_wait()
     }
 
     pub(crate) fn take_early_proof(&mut self) -> Certification {

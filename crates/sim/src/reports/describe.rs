@@ -385,7 +385,6 @@ pub fn timer(timer: &TimerName) -> &'static str {
         Timer::Batch => "batch timer",
         Timer::Sync => "state transfer timeout",
         Timer::Read => "timeout for reads",
-        Timer::Cosign => "timeout for the first members",
         Timer::SiteReports => "timeout for the site's reports",
         Timer::Reports => "outcome report timeout",
     }

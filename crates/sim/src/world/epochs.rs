@@ -13,7 +13,7 @@ use crate::{
     Check,
     faults::members::{Ambush, Change},
 };
-use quorate_proof::{Entry, EntryKind, NextEpoch, PolicyChain, PolicyTree, ReceivedResponse};
+use quorate_proof::{Entry, EntryKind, NextEpoch, PolicyChain, PolicyTree};
 use quorate_protocol::To;
 use quorate_replica::{
     Message,
@@ -259,29 +259,6 @@ impl World {
             self.machines[id.position()].lose_counter(id, &self.cluster);
             self.machines[id.position()].configured = configured.clone();
             self.schedule(self.now, Event::Start { id });
-        }
-    }
-
-    /// Counts how a client that follows no changes fares at a first member's gateway.
-    pub(crate) fn try_first_policy(
-        &mut self,
-        id: MachineId,
-        operation: usize,
-        received: &ReceivedResponse,
-    ) {
-        let cluster = self.cluster_of(id);
-        if cluster.epoch() == Epoch(1) && cluster.shares(self.replica_of(id), &self.cluster) {
-            let result = super::answer::check(
-                &self.cluster,
-                &self.verifier,
-                &self.history[operation].request,
-                received,
-            );
-            self.outcome.count_checked(if result.is_ok() {
-                "first-policy-verifies"
-            } else {
-                "first-policy-fails"
-            });
         }
     }
 

@@ -28,15 +28,6 @@ fn a_new_epoch_changes_its_view_if_its_first_primary_is_new() {
 }
 
 #[test]
-fn the_first_policy_verifies_answers_after_one_replacement() {
-    let mut plan = plan("replace", EngineKind::Pbft, 4);
-    (plan.requests, plan.roles.faulty, plan.faults) = (60, Default::default(), Vec::new());
-    let outcome = run(plan);
-    assert!(outcome.checked["first-policy-verifies"] > 50, "{:?}", outcome.checked);
-    assert_eq!(outcome.checked.get("first-policy-fails"), None);
-}
-
-#[test]
 fn all_members_are_replaced_in_turn_while_the_log_is_pruned() {
     for engine in ENGINES {
         let at = Time(0).plus(Duration::from_secs(4));

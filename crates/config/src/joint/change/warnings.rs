@@ -5,11 +5,8 @@ use crate::{
     config::Config,
     member::{named_keys, organisation},
 };
-use quorate_proof::{Hardening, PolicyTree};
-use quorate_replica::epochs::{
-    approval::{is_quorum, required_members},
-    staying,
-};
+use quorate_proof::PolicyTree;
+use quorate_replica::epochs::approval::required_members;
 use quorate_types::{FaultModel, ReplicaId};
 use std::collections::BTreeMap;
 
@@ -85,12 +82,6 @@ fn member_warnings(config: &Config, after: &Config, connected: &[ReplicaId]) -> 
                 .to_owned(),
         );
     }
-    if predates_epochs(config) {
-        if config.policies().end().is_none() {
-            all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
-        }
-        all.extend(released_clients(config, after).map(str::to_owned));
-    }
     for removed in
         config.members().iter().filter(|member| after.member_with(&member.keys.cosign).is_none())
     {
@@ -154,12 +145,11 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
                 .map(|text| format!("in {}, {text}", half.policy().group_or_root())),
         );
     }
-    let released =
-        if predates_epochs(config) { "those of releases up to 0.4.0 need it, and " } else { "" };
-    all.push(format!(
-        "afterwards, give clients the new policy: {released}with an older one, a half that has its \
-         keys can forge the other's responses"
-    ));
+    all.push(
+        "afterwards, give clients the new policy: with an older one, a half that has its keys can \
+         forge the other's responses"
+            .to_owned(),
+    );
     if config.committee().model() == FaultModel::Hybrid {
         all.push(
             "a half's only holder of the last writes may be faulty; if it stalls, give \
@@ -186,30 +176,6 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
         );
     }
     all
-}
-
-/// Whether the chain was made by a release that could not change members. Nobody uses such a
-/// release with a later chain, so notes about it would only confuse.
-fn predates_epochs(config: &Config) -> bool {
-    config.hardening() == Hardening::None
-}
-
-/// Says whether clients that follow no changes can keep the first policy.
-fn released_clients(config: &Config, after: &Config) -> Option<&'static str> {
-    let first = config.policies().first();
-    let lasts = first.origin_text() == after.policy().origin_text()
-        && !after.committee().has_sites()
-        && after.layer2().is_empty()
-        && is_quorum(first, staying(first, after.policy()).into_keys());
-    let is_changed = after.policy().witnesses() != config.policy().witnesses()
-        || after.layer2_seats() != config.layer2_seats();
-    is_changed.then_some(match lasts {
-        true => {
-            "clients of releases up to 0.4.0 can keep the first policy, but only at the \
-             first members' gateways, and while a quorum of those is up"
-        }
-        false => "clients of releases up to 0.4.0 need the new policy afterwards",
-    })
 }
 
 /// Names each organisation that has more members than may be faulty, unless it has them all.
