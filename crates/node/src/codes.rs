@@ -61,9 +61,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          secrets that requests have held.";
     "cors-star-ignored":
         "Up to 0.8.0, `init` wrote cors_origins = [\"*\"], which let every web page read from the \
-         service and write to it. That value now has no effect. List the origins of the pages that \
-         may call the service, or write \"any\". The service's own pages need no entry, so you can \
-         also delete the line.";
+         service and send it anything. That value now has no effect. List the origins of the \
+         pages that may call the service, or write \"any\". The service's own pages need no entry, \
+         so you can also delete the line.";
     "config-not-for-development":
         "`development = true` allows fault injection, and may publish all exchanges. It needs a \
          NAME that ends in .localhost, so that nobody mistakes such a cluster for a real one.";
@@ -645,7 +645,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "This replica has rehearsed the next checkpoint on a copy of the data, and has found that \
          it would lose data, or could not test it. So it does not vote, and without a quorum's \
          votes there is no checkpoint. The program keeps serving, but the log grows, and nothing \
-         is erased. `quorate status --config FILE` says what would be lost, and how to go on. \
+         is erased. `quorate status` tells the operator what would be lost, and how to go on. \
          If the data may go, list its route or folder under `discard` in [copy], and restart the \
          replica. Otherwise copy the data out through the service, and deploy a version that saves \
          it. The hold also ends if two later rehearsals show that data. A replica that could not \

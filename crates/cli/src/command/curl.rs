@@ -180,7 +180,7 @@ impl Curl {
         if failure.code == "policy-fork" {
             failure.exit = Exit::NotVerified;
         }
-        if is_write && was_sent && failure.code != "key-too-short" {
+        if is_write && was_sent && !["key-too-short", "answer-withheld"].contains(&&*failure.code) {
             let retry = format!("to repeat this write safely, add -H 'Idempotency-Key: {key}'");
             failure.hint = Some(failure.hint.map_or(retry.clone(), |it| format!("{it}; {retry}")));
         }

@@ -20,7 +20,7 @@ use proposal::{Proposal, is_deployed};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
-use quorate_host::program::{EnvFile, Preamble, parse_digest};
+use quorate_host::program::{EnvFile, Preamble, parse_digest, quote_for_shell};
 use quorate_types::Digest;
 use rollout::Rollout;
 use serde_json::json;
@@ -271,7 +271,8 @@ impl Deploy {
         }
         if matches!(progress, Progress::AwaitingQuorum(_)) {
             console.note(self.advice_for_others(&version));
-            if checkpoint.is_some() {
+            // A replica with a hold follows nobody.
+            if checkpoint.is_some() && self.discard.is_empty() {
                 console
                     .note("once more than f have voted, the other replicas follow by themselves");
             }
@@ -287,8 +288,10 @@ impl Deploy {
 
     fn advice_for_others(&self, version: &str) -> String {
         if self.again.is_some() {
+            let discard = |path: &String| format!(" --discard {}", quote_for_shell(path));
             return format!(
-                "the other operators run, with their --config: quorate deploy --again {version}"
+                "the other operators run, with their --config: quorate deploy --again {version}{}",
+                String::from_iter(self.discard.iter().map(discard))
             );
         }
         "the other operators must run the same command; if they get a different version, their \

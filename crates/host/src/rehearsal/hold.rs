@@ -158,7 +158,11 @@ impl Hold {
                 "{}. {}. Or give it up: set discard = {} in [copy], or run `quorate deploy \
                  --again{}`",
                 self.fault.describe_loss("after a restart"),
-                self.fault.remedy().as_deref().unwrap_or("Make the program save that"),
+                self.fault.remedy().unwrap_or_else(|| format!(
+                    "Make the program save that: read it out, deploy such a version with `{}`, and \
+                     write it back",
+                    self.fault.discard_options().trim_start()
+                )),
                 serde_json::json!(routes),
                 self.fault.discard_options()
             ),

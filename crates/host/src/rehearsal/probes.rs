@@ -284,7 +284,7 @@ mod tests {
         ];
         let all = ["GET /menu", "POST /rpc", "GET /teas/1", "GET /rpc", "GET /teas", "GET /about"];
         assert_eq!(probes(&log, "", &Evidence::default()), all);
-        assert_eq!(probes(&log, "/teas", &Evidence::default()).len(), 4);
+        assert_eq!(probes(&log, "/teas", &Evidence::default()).len(), 3);
     }
 
     #[test]

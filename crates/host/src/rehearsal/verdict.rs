@@ -131,7 +131,8 @@ impl Fault {
                 "Wait until the lock has expired. Then deploy a version that saves it".to_owned(),
             ),
             Sign::Write => Some(
-                "Read that data through the service, so that a rehearsal can check it".to_owned(),
+                "Read that data through the service, so that the next rehearsal can check it"
+                    .to_owned(),
             ),
             Sign::Files(folders) => Some(format!(
                 "Read those files out through the service, deploy with `{}`, and write them back. \
