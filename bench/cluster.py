@@ -109,12 +109,17 @@ class Cluster:
             raise RuntimeError(f"{line}: {done.stdout}{done.stderr}")
         return json.loads(done.stdout.partition("\n")[0] or "{}")
 
-    def create(self, options: str = "", count: int = 4, settings: str = "") -> None:
+    def create(
+        self, options: str = "", count: int = 4, settings: str = "", edition: int | None = None
+    ) -> None:
         """Starts the first `count` replicas of a new chain, with further lines of configuration."""
         self.run(f"init --dir cluster --port {self.port} {self.program} {options}")
         for number in range(count):
-            with open(self.folder(number) / "quorate.toml", "a") as config:
-                config.write(settings)
+            config = self.folder(number) / "quorate.toml"
+            text = config.read_text()
+            if edition is not None:
+                text = re.sub(r'"edition-\d+"', f'"edition-{edition}"', text)
+            config.write_text(text + settings)
             self.start(number)
         self.wait_until_serving()
 

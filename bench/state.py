@@ -98,14 +98,15 @@ def running(
     options: argparse.Namespace, binary: str, program: str = "", count: int = 3, settings: str = ""
 ) -> Iterator[Cluster]:
     rules = ""
+    edition = None
     if program:
         # One request of the fill writes a tenth of the state.
         rules = f"--checkpoint-entries {options.interval} --call-timeout 60000"
         if binary == options.binary:
-            rules += f" --edition {options.edition}"
+            edition = options.edition
     files = [PROGRAMS / "orders.py"]
     with temporary_cluster(binary, options.port, program, files, options.work) as cluster:
-        cluster.create(rules, count, settings)
+        cluster.create(rules, count, settings, edition)
         yield cluster
 
 

@@ -96,11 +96,14 @@ class Cluster:
             os.environ["TMPDIR"] = os.path.abspath("temporary")
         self.add_founders()
         self.first_version = self.new_version()
-        if edition is not None:
-            self.first_version += ["--edition", edition]
         options = self.init_options()
         for member in self.members:
             self.quorate.run("init", "--dir", member.name, *options)
+            if edition is not None:
+                # `init` offers no older edition.
+                config = Path(member.config)
+                text = re.sub(r'"edition-\d+"', f'"edition-{edition}"', config.read_text())
+                config.write_text(text)
             self.configure_and_start(member)
         shutil.copy(self.members[0].policy, TRUSTED_POLICY)
         self.bank.start()

@@ -251,6 +251,7 @@ impl ProgramArguments {
         in_place: Option<&Path>,
     ) -> Result<Option<ProgramSpec>, Failure> {
         self.check_timeouts()?;
+        self.agreement.check_edition()?;
         let spec = self.spec(in_place)?;
         spec.iter().try_for_each(check_root)?;
         if self.dumps.entries().is_some() && self.checkpoint_entries.unwrap_or(0) == 0 {

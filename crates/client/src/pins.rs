@@ -159,11 +159,6 @@ impl Pins {
             Ok(file)
         };
         let file = hold().map_err(|source| PinError::Io { path: path.clone(), source })?;
-        // Earlier releases left a permanent pin behind when a development cluster ended.
-        let permanent = self.permanent_path(endpoint);
-        if read_policy(&permanent).is_ok_and(|policy| policy.is_development()) {
-            let _ = fs::remove_file(permanent);
-        }
         Ok(HeldPin { path, file })
     }
 

@@ -55,6 +55,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The request rules of a new chain.
+pub(crate) const REQUEST_RULES: u32 = 1;
+
+/// The hardening of a new chain.
+pub(crate) const HARDENING: u32 = 2;
+
 /// The name of the policy file, in the cluster's folder and in each replica's.
 pub(crate) const POLICY_FILE: &str = "policy.txt";
 
@@ -535,8 +541,8 @@ pub(crate) fn config_file(
         name: plan.name.clone(),
         genesis_ms: cluster.genesis_ms,
         rules: ChainRules::NEWEST.number(),
-        request_rules: Some(1),
-        hardening: Some(2),
+        request_rules: Some(REQUEST_RULES),
+        hardening: Some(HARDENING),
         replica: Some(replica),
         sequencer: None,
         synced: None,

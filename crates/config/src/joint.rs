@@ -237,8 +237,6 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     let (port, host) = own.unwrap_or_default();
     let number = u16::try_from(own_index).unwrap_or(u16::MAX);
     let mut file = config_file(plan, &cluster, number, port, &host);
-    file.request_rules = roster.replicas.iter().filter_map(|it| it.request_rules).max();
-    file.hardening = roster.replicas.iter().filter_map(|it| it.hardening).max();
     if let Some(program) = &plan.program {
         file.instance.agree = program_rules(program, &roster.replicas).names();
     }
@@ -261,19 +259,11 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     (file, agreement)
 }
 
-/// Returns the rules that the options name, or else those of the newest member file's release.
+/// Returns the rules that the options name. The default edition is the newest in the member files,
+/// so that members get the same chain, whichever release they run.
 fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Preamble {
-    let needed = program.rules().edition_min();
-    let edition = program.edition.or(replicas.iter().filter_map(|it| it.edition).max().max(needed));
-    let has_rules = edition.is_some()
-        || program.mechanisms.is_some()
-        || !program.own_ports.is_empty()
-        || !program.replace.is_empty()
-        || replicas.iter().any(|it| it.request_rules.is_some());
-    match has_rules {
-        true => Preamble { edition: edition.unwrap_or_default(), ..program.rules() },
-        false => Preamble::default(),
-    }
+    let newest = replicas.iter().filter_map(|member| member.edition).max();
+    Preamble { edition: program.edition.or(newest).unwrap_or_default(), ..program.rules() }
 }
 
 /// Returns what the members agree on about their groups.

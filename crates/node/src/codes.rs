@@ -366,7 +366,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "This version of the program lacks folder preservation. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \
          links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
-         --agree folder` with the command line and the files.";
+         --edition 4` with the command line and the files.";
     "program-server-crashed":
         "A process of the program that listened on a socket has ended with an error or a fault, and \
          the program went on. What that server held only in memory is lost at the next checkpoint. \

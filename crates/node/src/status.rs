@@ -403,15 +403,10 @@ impl BarrierMetrics {
     }
 
     fn write(&self, out: &mut Exposition) {
-        write_total(out, "wal_syncs", "Groups of records made durable", self.syncs.load(Relaxed));
-        write_total(out, "wal_records", "Records made durable", self.records.load(Relaxed));
-        let (help, micros) = ("Time spent writing and syncing", self.sync_us.load(Relaxed));
-        out.gauge(
-            "wal_sync_microseconds",
-            "`quorate_wal_sync_seconds_total` in microseconds",
-            micros,
-        );
-        out.counter("wal_sync_seconds_total", help, Duration::from_micros(micros).as_secs_f64());
+        out.counter("wal_syncs_total", "Groups of records made durable", self.syncs.load(Relaxed));
+        out.counter("wal_records_total", "Records made durable", self.records.load(Relaxed));
+        let syncing = Duration::from_micros(self.sync_us.load(Relaxed)).as_secs_f64();
+        out.counter("wal_sync_seconds_total", "Time spent writing and syncing", syncing);
         let help = "1 while the disk refuses writes, or has not answered one for 10 s";
         out.gauge("wal_stuck", help, u8::from(self.disk_problem().is_some()));
     }
@@ -426,12 +421,6 @@ fn write_links(out: &mut Exposition, links: &Links) {
     );
     let waiting: usize = links.iter().map(|link| link.waiting_bytes).sum();
     out.gauge("links_waiting_bytes", "Bytes that wait for peers", waiting);
-    let dropped = links.iter().map(|link| link.dropped).sum();
-    write_total(out, "links_dropped", "Frames dropped from the send queues", dropped);
-}
-
-/// Writes a counter, and the gauge under which earlier releases exported it.
-fn write_total(out: &mut Exposition, name: &str, help: &str, value: u64) {
-    out.gauge(name, &format!("An old name of `quorate_{name}_total`"), value);
-    out.counter(&format!("{name}_total"), help, value);
+    let dropped: u64 = links.iter().map(|link| link.dropped).sum();
+    out.counter("links_dropped_total", "Frames dropped from the send queues", dropped);
 }

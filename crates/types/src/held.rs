@@ -11,9 +11,6 @@ pub struct QueueUsage {
     pub bound: u64,
 }
 
-/// The earlier name of [`QueueUsage`].
-pub type Held = QueueUsage;
-
 impl QueueUsage {
     /// Creates a reading of `count` items out of at most `bound`.
     #[must_use]

@@ -52,7 +52,7 @@ pub use committee::{Committee, CommitteeError, FaultModel, SitesError};
 pub use deploy::{Acceptance, DEPLOY_PATH};
 pub use digest::{Digest, PublicKey, Salt, Signature};
 pub use head::{Cosignature, Head, StableCertificate, StateRecord};
-pub use held::{Held, QueueUsage};
+pub use held::QueueUsage;
 pub use ids::{Chain, ChainError, Epoch, Index, ReplicaId, SiteId, Slot, View};
 pub use lanes::Lanes;
 pub use log::{Exchange, LogItem, Opening};

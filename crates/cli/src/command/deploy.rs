@@ -101,8 +101,7 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
-    /// log entries, or never with 0. All members must first run a release after 0.5.0. Not with
-    /// layer 2 [default: the running version's]
+    /// log entries, or never with 0. Not with layer 2 [default: the running version's]
     #[arg(long, value_name = "ENTRIES")]
     checkpoint_entries: Option<u64>,
     #[command(flatten)]
@@ -301,13 +300,7 @@ impl Deploy {
 
     /// Returns the rules that the options name, apart from the version's inputs.
     fn asked_rules(&self) -> Result<Preamble, Failure> {
-        if self.agreement.edition == Some(0) {
-            return Err(Failure::usage(
-                "program-options",
-                "a deployment can only raise the edition",
-            )
-            .hint("omit --edition to keep it"));
-        }
+        self.agreement.check_edition()?;
         let mut asked = self.agreement.asked()?;
         if self.replace_nothing {
             asked = Preamble { folder: true, replace: Some(Vec::new()), ..asked };

@@ -18,20 +18,16 @@ pub(crate) struct AgreementArguments {
     /// timers follow the log, which includes `settle` and `offline`.
     /// `java`: Java's generators and sets. `go`: Go's expiry checks and maps.
     /// `fixed-addresses`: memory addresses, which makes exploits easier. `offline`: no TCP
-    /// connections to other services. Every value includes
-    /// `folder`: checkpoints keep deletions, times, modes and hard links [default:
-    /// trace,namespaces; `deploy` keeps the running version's]
+    /// connections to other services [default: trace,namespaces; `deploy` keeps the running
+    /// version's]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "program")]
     #[arg(ignore_case = true)]
     #[arg(value_parser = [
         "trace", "namespaces", "settle", "timers", "java", "go", "fixed-addresses", "offline", "none",
-        "folder",
     ])]
     agree: Vec<String>,
-    /// The edition of the time and randomness that the program gets. Under 0, Python and Node
-    /// scripts can repeat their random values. Below 2, a slow GET can break the replay. It
-    /// includes `folder` [default: the newest, or 1 with --session; `deploy`
-    /// keeps the running version's]
+    /// The edition of the rules under which the program runs. A deployment can only raise it
+    /// [default: the newest, or 1 with --session; `deploy` keeps the running version's]
     #[arg(long, value_name = "N", requires = "program")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Preamble::NEWEST.edition)))]
     pub(crate) edition: Option<u8>,
@@ -54,6 +50,19 @@ pub(crate) struct AgreementArguments {
 impl AgreementArguments {
     pub(crate) fn has_body_rules(&self) -> bool {
         !self.replace_text.is_empty() || !self.replace_json.is_empty()
+    }
+
+    /// Refuses an edition that only stored versions may still have.
+    pub(crate) fn check_edition(&self) -> Result<(), Failure> {
+        match self.edition {
+            Some(edition) if edition < Preamble::OFFERED_EDITION_MIN => {
+                let message = format!("edition {edition} is no longer offered");
+                let newest = Preamble::NEWEST.edition;
+                Err(Failure::usage("program-options", message)
+                    .hint(format!("omit --edition, or pass --edition {newest}")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the rules that the options name. The others are `None`.
@@ -84,7 +93,6 @@ impl AgreementArguments {
                 || self.has_body_rules()
                 || self.edition.is_some()
                 || own_ports.is_some(),
-
             edition: self.edition.unwrap_or_default(),
             mechanisms: (has_none || !named.is_empty()).then(|| Mechanism::complete(named)),
             replace: self.has_body_rules().then_some(rules),

@@ -92,6 +92,17 @@ impl User {
         std::fs::write(self.home.path().join(name), contents).unwrap();
         self.path(name)
     }
+
+    /// Gives a cluster that has never started an edition that `init` no longer offers.
+    pub(crate) fn lower_edition(&self, cluster: &str, edition: u8) {
+        let newest = format!("edition-{}", quorate_host::program::Preamble::NEWEST.edition);
+        for member in std::fs::read_dir(self.path(cluster)).unwrap() {
+            let path = member.unwrap().path().join("quorate.toml");
+            let Ok(config) = std::fs::read_to_string(&path) else { continue };
+            assert!(config.contains(&newest), "{config}");
+            std::fs::write(path, config.replace(&newest, &format!("edition-{edition}"))).unwrap();
+        }
+    }
 }
 
 impl From<Output> for Run {

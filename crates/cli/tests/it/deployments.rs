@@ -72,13 +72,24 @@ impl Fixture {
     }
 
     fn start_with(program: &str, options: &[&str]) -> Option<(Self, Dev)> {
+        Self::start_in(None, program, options)
+    }
+
+    /// Like `start_with`, but an `edition` replaces the newest.
+    fn start_in(edition: Option<u8>, program: &str, options: &[&str]) -> Option<(Self, Dev)> {
         let (user, line) = (User::new(), run_line()?);
         fs::create_dir(user.home.path().join("app")).unwrap();
         user.write("app/counter.py", program);
         user.write("app/form", "{}");
         let base = free_ports().to_string();
         let arguments = ["--dir", "cluster", "--port", &base, "--run", &line, "--files", "app"];
-        let dev = Dev::start(&user, &[&arguments, options].concat());
+        if let Some(edition) = edition {
+            user.run(&[&["init", crate::machine::agree()], &arguments[..], options].concat())
+                .exits(0);
+            user.lower_edition("cluster", edition);
+        }
+        let all = [&arguments, options].concat();
+        let dev = Dev::start(&user, if edition.is_some() { &arguments[..2] } else { &all });
         let ready = dev.event("ready");
         Some((Self { user, line, ready }, dev))
     }

@@ -97,11 +97,12 @@ impl Fixture {
     }
 
     /// Starts a cluster with a short call timeout, so that a slow request fails quickly.
-    fn start_with_short_timeout(edition: &str) -> Self {
+    fn start_with_short_timeout(edition: u8) -> Self {
         let (user, base, run) = Self::prepare();
         let arguments = ["--dir", "cluster", "--port", &base];
-        let program = ["--run", &run, "--files", "shop", "--edition", edition];
+        let program = ["--run", &run, "--files", "shop"];
         user.run(&[&["init"], &arguments[..], &program, &[&real_pids()]].concat()).exits(0);
+        user.lower_edition("cluster", edition);
         for i in 0..4 {
             let name = format!("cluster/r{i}/quorate.toml");
             let config = fs::read_to_string(user.path(&name)).unwrap();
@@ -231,15 +232,15 @@ fn a_program_can_reach_neither_keys_nor_operations_listeners() {
 
 #[test]
 fn no_request_can_stop_the_service() {
-    survives("2", &["GET /events", "GET /crash", "POST /crash"]);
+    survives(2, &["GET /events", "GET /crash", "POST /crash"]);
 }
 
 #[test]
 fn a_read_that_times_out_restores_no_instance_under_edition_1() {
-    survives("1", &["GET /delay/2", "GET /delay/2", "GET /events", "GET /crash"]);
+    survives(1, &["GET /delay/2", "GET /delay/2", "GET /events", "GET /crash"]);
 }
 
-fn survives(edition: &str, harmful: &[&str]) {
+fn survives(edition: u8, harmful: &[&str]) {
     let fixture = Fixture::start_with_short_timeout(edition);
     // On a busy machine even this write may time out. It then counts as not executed.
     let mut orders = String::new();
@@ -347,9 +348,9 @@ fn a_request_that_waits_for_a_checkpoint_gets_its_response_also_through_a_router
     let groups = ["--port", &port, "--groups", "2", "--by", "header:x-shop", "--shared", "/*"];
     let program =
         ["--run", &run, "--files", "shop", "--checkpoint-entries", "10", machine::agree()];
+    user.run(&[&["init", "--dir", "cluster"][..], &groups, &program].concat()).exits(0);
     // Under this edition, the checkpoint comes within the following requests.
-    let init = ["init", "--dir", "cluster", "--edition=3"];
-    user.run(&[&init[..], &groups, &program].concat()).exits(0);
+    user.lower_edition("cluster", 3);
     for name in (0..8).map(|it| format!("cluster/g{}-r{}/quorate.toml", it / 4, it % 4)) {
         let config = fs::read_to_string(user.path(&name)).unwrap();
         user.write(&name, config + "\n[limits]\ncertify_timeout_ms = 5000\n");

@@ -102,9 +102,10 @@ fn a_read_route_that_writes_is_found_and_switched_off_and_never_reaches_the_log(
         user.run(&[&["doctor", "determinism", "--replay", "requests"], &program[..]].concat());
     assert!(doctor.fails(1, "answers-differ").stdout.contains("read route wrote"));
 
+    user.run(&[&["init", "--dir", "c", "--port", &port], &program[..]].concat()).exits(0);
     // Under this edition, a checkpoint comes between the two rounds.
-    let cluster = ["--dir", "c", "--port", &port, "--edition=3"];
-    let dev = Dev::start(&user, &[&cluster[..], &program[..]].concat());
+    user.lower_edition("c", 3);
+    let dev = Dev::start(&user, &["--dir", "c"]);
     let url = gateway(&dev.event("ready"), 0);
     let mut orders = String::new();
     for round in 0..2 {

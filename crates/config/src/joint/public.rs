@@ -4,7 +4,7 @@ use super::{JointSetupError, NewMember, contact::Contact};
 use crate::{
     config::{ConfigError, groups::parse_group, is_development_name, is_loopback},
     error::invalid,
-    init::{PORT_STEP, bracketed},
+    init::{HARDENING, PORT_STEP, REQUEST_RULES, bracketed},
     member::{MemberFile, aggregate::EndorsedKey, parse_members},
     secrets::Secrets,
 };
@@ -27,12 +27,11 @@ pub struct PublicMember {
     pub counter_identity: Option<String>,
     /// The file's creation time, in Unix milliseconds. The chain begins at the newest file's time.
     pub made_ms: u64,
-    /// 1 in the files of releases after 0.3.0. If no file has it, the chain gets the rules of that
-    /// release, so that an organisation that repeats `init` after an upgrade gets the same chain.
+    /// The request rules that the file's release gives a chain.
     pub request_rules: Option<u32>,
-    /// Likewise, the newest edition for programs that the file's release knows. 0.4.0 knows none.
+    /// The newest edition for programs that the file's release knows.
     pub edition: Option<u8>,
-    /// Likewise, 1 in the files of releases after 0.4.0, and 2 after 0.7.0.
+    /// The hardening that the file's release gives a chain.
     pub hardening: Option<u32>,
     /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
     pub port: u16,
@@ -63,8 +62,8 @@ impl PublicMember {
             site: member.site.as_deref().map(str::to_ascii_lowercase),
             group: member.group.as_deref().map(str::to_ascii_lowercase),
             made_ms,
-            request_rules: Some(1),
-            hardening: Some(2),
+            request_rules: Some(REQUEST_RULES),
+            hardening: Some(HARDENING),
             edition: Some(Preamble::NEWEST.edition),
             counter_identity: None,
             port,
@@ -88,6 +87,13 @@ impl PublicMember {
     pub(super) fn check(&self, path: &Path) -> Result<(), JointSetupError> {
         self.contact()
             .check(path, parse_members(&[self.to_entry(0, "")]).and(self.group()).map(drop))
+    }
+
+    /// Whether the file's release gives a chain today's rules, apart from the edition.
+    pub(super) fn can_found_chain(&self) -> bool {
+        self.request_rules == Some(REQUEST_RULES)
+            && self.hardening == Some(HARDENING)
+            && self.edition >= Some(Preamble::OFFERED_EDITION_MIN)
     }
 
     /// Returns the verified aggregate key, for a chain that has such keys.

@@ -20,6 +20,10 @@ use std::{
     time::Duration,
 };
 
+const OTHER_RELEASE: &str = "its release gives a chain other rules than this one. For a new chain, \
+    its owner upgrades and runs `quorate member new` again. To repair a folder of an existing \
+    chain, repeat this command with the release that created the chain";
+
 /// The maximum size of a member file.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
@@ -47,6 +51,9 @@ impl Roster {
                 let replica: PublicMember = parse(path, &text)?;
                 replica.check(path)?;
                 replica.contact().check_time(path, latest)?;
+                if !replica.can_found_chain() {
+                    return Err(invalid(path, &OTHER_RELEASE).into());
+                }
                 roster.replicas.push(replica);
             }
         }

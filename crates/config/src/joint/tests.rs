@@ -222,8 +222,8 @@ pub(crate) fn save_as_utf16(path: &Path) {
     fs::write(path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
 }
 
-/// Returns the member files of release 0.3.0.
-fn oldest_roster() -> Roster {
+/// Returns member files of release 0.8.0.
+fn released_roster() -> Roster {
     let replica = |i: u16| {
         let [vote, cosign, log, tls, share] = [1, 2, 3, 4, 5].map(|n| format!("{i}{n}").repeat(32));
         let (name, made_ms) = (format!("org-{i}.example/r0"), 1_760_000_000_000 + u64::from(i));
@@ -233,11 +233,11 @@ fn oldest_roster() -> Roster {
             group: None,
             name,
             made_ms,
-            request_rules: None,
-            hardening: None,
+            request_rules: Some(1),
+            hardening: Some(2),
             aggregate: None,
             counter_identity: None,
-            edition: None,
+            edition: Some(4),
             port: 7400,
             address,
             gateway,
@@ -252,31 +252,39 @@ fn oldest_roster() -> Roster {
 }
 
 #[test]
-fn a_chain_gets_an_edition_only_from_a_member_file_or_the_option() {
-    let (mut replicas, program) = (oldest_roster().replicas, ProgramSpec::default());
-    assert_eq!(program_rules(&program, &replicas), Preamble::default());
-    let asked = ProgramSpec { edition: Some(1), ..program.clone() };
-    assert_eq!(program_rules(&asked, &replicas).edition, 1);
-    replicas[1].request_rules = Some(1);
-    let names = program_rules(&program, &replicas).names();
-    assert_eq!(names, ["folder", "contained", "trace", "namespaces"]);
-    replicas[2].edition = Some(1);
-    assert_eq!(program_rules(&program, &replicas).edition, 1);
-    let root = quorate_host::program::RootArchive {
-        path: "a.tar".into(),
-        id: quorate_host::program::RootId::Flat(quorate_types::Digest::ZERO),
-    };
-    let with_root = ProgramSpec { root: Some(root), ..program.clone() };
-    for (of_file, expected) in [(1, 2), (2, 2), (3, 3)] {
-        replicas[2].edition = Some(of_file);
-        assert_eq!(program_rules(&with_root, &replicas).edition, expected);
+fn a_chain_gets_the_newest_edition_of_its_member_files_unless_the_option_names_one() {
+    let mut replicas = released_roster().replicas;
+    let program = ProgramSpec::default();
+    assert_eq!(program_rules(&program, &replicas).edition, 4);
+    replicas[2].edition = Some(5);
+    assert_eq!(program_rules(&program, &replicas).edition, 5);
+    let asked = ProgramSpec { edition: Some(4), ..program };
+    assert_eq!(program_rules(&asked, &replicas).edition, 4);
+}
+
+#[test]
+fn a_member_file_with_older_rules_founds_no_chain() {
+    let organisations = Organisations { folder: tempfile::tempdir().unwrap() };
+    let names = ["a", "b", "c", "d"];
+    for name in names {
+        new_member(&organisations.member(name)).unwrap();
+    }
+    let file = organisations.dir("d").join(MEMBER_FILE);
+    let original = fs::read_to_string(&file).unwrap();
+    let edition = format!("edition = {}", Preamble::NEWEST.edition);
+    for (line, older) in
+        [("hardening = 2", "hardening = 1"), ("request_rules = 1", ""), (&edition, "edition = 3")]
+    {
+        fs::write(&file, original.replace(line, older)).unwrap();
+        let error = organisations.join("a", &names).unwrap_err().to_string();
+        assert!(error.contains("d/member.toml") && error.contains("member new"), "{error}");
     }
 }
 
 /// An organisation that repeats `init` with a newer release must get the same chain.
 #[test]
 fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
-    let roster = oldest_roster();
+    let roster = released_roster();
     let fingerprint = fingerprint_of(&ClusterPlan::example(Path::new("/")), &roster);
     assert_eq!(fingerprint, "84982 26360 21168 05437 12910 71571 81661 90182 73821 30257");
 }
@@ -339,7 +347,7 @@ fn a_new_gateway_waits_longer_than_its_program_may_take() {
         let call_timeout_ms = Some(call_ms);
         let program = Some(ProgramSpec { call_timeout_ms, mechanisms, ..ProgramSpec::default() });
         let plan = ClusterPlan { program, ..ClusterPlan::example(Path::new("/")) };
-        let (file, _) = derive_config(&plan, &oldest_roster(), MemberRole::Replica(ReplicaId(0)));
+        let (file, _) = derive_config(&plan, &released_roster(), MemberRole::Replica(ReplicaId(0)));
         let written: ConfigFile = toml::from_str(&crate::init::config_text(&file)).unwrap();
         assert_eq!(written.limits.certify_timeout_ms, certify_ms);
     }

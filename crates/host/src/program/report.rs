@@ -20,7 +20,7 @@ const CLEAN_STOP_FILE: &str = "stopped-cleanly";
 
 const OLD_RULES: &str = "program-old-folder-rules";
 const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files and reset file \
-    times; upgrade all members, and then run `quorate deploy --agree folder --run .. --files ..`";
+    times; upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
 
 const OLD_EDITION: &str = "program-old-edition";
 const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \

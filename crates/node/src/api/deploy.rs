@@ -166,21 +166,9 @@ fn outdated() -> Refusal {
 fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
     let fields = (&version.run, files, version.accept);
-    match (&version.ready_output, version.start_wait_ms) {
-        readiness if version.unchecked => {
-            let later = (&version.again, &version.discard);
-            domain.statement("quorate-new-version/5", &(fields, readiness, later))
-        }
-        readiness if !version.discard.is_empty() => {
-            let later = (&version.again, &version.discard);
-            domain.statement("quorate-new-version/4", &(fields, readiness, later))
-        }
-        readiness if version.again.is_some() => {
-            domain.statement("quorate-new-version/3", &(fields, readiness, &version.again))
-        }
-        (None, None) => domain.statement("quorate-new-version/1", &fields),
-        readiness => domain.statement("quorate-new-version/2", &(fields, readiness)),
-    }
+    let readiness = (&version.ready_output, version.start_wait_ms);
+    let options = (&version.again, &version.discard, version.unchecked);
+    domain.statement("quorate-new-version/6", &(fields, readiness, options))
 }
 
 /// Returns the status of deployments, or `None` before the first one is proposed.

@@ -1,6 +1,6 @@
 //! Hands a version to the operator's replicas, and has them vote for it.
 
-use super::{checkpoint, hints, rehearsal, rules};
+use super::{checkpoint, hints, rehearsal};
 use crate::{
     Console, Failure,
     operations::{TargetReplicas, post},
@@ -105,9 +105,6 @@ impl Proposal<'_> {
         request: &NewVersion,
         reached: &[Endpoint],
     ) -> Result<(), Failure> {
-        if staged.is_running && !staged.is_new && !staged.withdraws {
-            rules::check_none_pending(reached, &staged.version).await?;
-        }
         // One organisation cannot know whether the others already form a quorum, and any operator
         // may correct the readiness settings of a deployed version.
         let may_repeat = self.target.keys.is_some()

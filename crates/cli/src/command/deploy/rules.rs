@@ -1,14 +1,13 @@
-//! Checks that members know the rules of `--agree`, and warns of what a deployment may lose.
+//! Checks that members know a deployment's edition, and warns of what a deployment may lose.
 
 use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, ProgramRules};
-use quorate_host::{
-    DEPLOY_MISSING,
-    program::{Mechanism, Preamble},
-};
+use quorate_host::{DEPLOY_MISSING, program::Preamble};
 use std::collections::BTreeSet;
 
+const LAST_OLD_SWITCH: &str = "warning: this deployment revives deleted files that the version \
+    ships, and resets file times and modes, one last time";
 const AFTER_EDITION_0: &str = "warning: after this deployment, replace the secrets that Python or \
     Node scripts have drawn; see `quorate explain program-old-edition`";
 const FROM_EDITION_2: &str = "warning: from edition 2 on, a GET that never ends restores all \
@@ -81,8 +80,8 @@ pub(super) async fn check_replicas(
     console: &Console,
 ) -> Result<bool, Failure> {
     let mut lacks_version = false;
-    let mut running = 0;
-    let (mut notes, mut sequencers) = (BTreeSet::new(), BTreeSet::new());
+    let mut notes = BTreeSet::new();
+    let mut sequencers = BTreeSet::new();
     for endpoint in replicas {
         let Ok(status) = status::fetch(authorities, endpoint).await else {
             notes.extend(unchecked(endpoint, asked));
@@ -97,43 +96,21 @@ pub(super) async fn check_replicas(
         sequencers.extend(status.layer2.into_iter().flat_map(|it| it.sequencers).map(|it| it.url));
         if let Some(instance) = status.instance.filter(|it| it.version.is_some()) {
             lacks_version |= instance.code.as_deref() == Some(DEPLOY_MISSING);
-            running = running.max(edition_of(instance.rules.as_ref()));
             notes.extend(check(endpoint, instance.rules, asked)?);
         }
     }
-    for url in
-        sequencers.iter().filter(|_| needs_check(asked)).filter_map(|url| parse_url(url).ok())
-    {
-        notes.extend(check_sequencer(&url.endpoint, authorities, asked).await?);
+    if may_be_unknown(asked) {
+        for url in sequencers.iter().filter_map(|url| parse_url(url).ok()) {
+            notes.extend(check_sequencer(&url.endpoint, authorities, asked).await?);
+        }
     }
     if asked.again.is_some() {
         notes.insert("warning: state that the program holds only in memory is lost".to_owned());
     }
-    notes.extend(note_on_releases(running, needed_edition(asked)));
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
     }
     Ok(lacks_version)
-}
-
-/// Says which release all members need, unless the running version needs that too.
-fn note_on_releases(running: u8, needed: u8) -> Option<String> {
-    if needed < 2 || needed <= running {
-        return None;
-    }
-    let too_old = match needed {
-        2 => "0.5.0",
-        3 => "0.6.0",
-        _ => "0.7.0",
-    };
-    Some(format!(
-        "note: all members must run a release after {too_old} before a quorum accepts this"
-    ))
-}
-
-fn edition_of(rules: Option<&ProgramRules>) -> u8 {
-    let mut names = rules.iter().flat_map(|rules| &rules.agree);
-    names.find_map(|name| name.strip_prefix("edition-")?.parse().ok()).unwrap_or(0)
 }
 
 /// Checks a sequencer. Returns the notes for its operator.
@@ -150,26 +127,17 @@ pub(super) async fn check_sequencer(
 
 /// A member that is down must not block a deployment, so this is only a warning.
 fn unchecked(member: &Endpoint, asked: &Preamble) -> Option<String> {
-    needs_check(asked).then(|| {
+    may_be_unknown(asked).then(|| {
         format!(
-            "warning: {member} cannot be reached, so its release may not know this version's \
-             `--agree` or `--edition`; upgrade it before it gets the version"
+            "warning: {member} cannot be reached, so its release may not know this edition; \
+             upgrade it before it gets the version"
         )
     })
 }
 
-fn needs_check(asked: &Preamble) -> bool {
-    asked.folder || needed_edition(asked) > 0
-}
-
-fn needed_edition(asked: &Preamble) -> u8 {
-    if asked.checkpoint_entries.is_some() || asked.again.is_some() || asked.volatile.is_some() {
-        return asked.edition.max(2);
-    }
-    // These came with the release that brought edition 1.
-    let is_newer = asked.own_ports.is_some()
-        || [Mechanism::Java, Mechanism::Go, Mechanism::Offline].iter().any(|it| asked.has(*it));
-    asked.edition.max(is_newer.into())
+/// Whether a member of the previous release could not run a version with these rules.
+fn may_be_unknown(asked: &Preamble) -> bool {
+    asked.edition > Preamble::OFFERED_EDITION_MIN
 }
 
 fn check(
@@ -177,27 +145,17 @@ fn check(
     rules: Option<ProgramRules>,
     asked: &Preamble,
 ) -> Result<Vec<String>, Failure> {
-    if asked.folder && rules.is_none() {
-        let message = format!("{member} runs a release that does not know `--agree`");
-        return Err(Failure::failed("program-old-folder-rules", message)
-            .hint("upgrade all replicas and sequencers first"));
-    }
-    let needed = needed_edition(asked);
-    if rules.as_ref().is_some_and(|it| it.edition_max < needed) {
-        let message = format!("{member} runs a release without edition {needed}");
+    let Some(rules) = rules else { return Ok(Vec::new()) };
+    if rules.edition_max < asked.edition {
+        let message = format!("{member} runs a release without edition {}", asked.edition);
         return Err(Failure::failed("program-old-edition", message)
             .hint("upgrade all replicas and sequencers first"));
     }
-    let edition = edition_of(rules.as_ref());
-    let warnings = rules.into_iter().flat_map(|it| it.warnings);
-    let notes = warnings.map(|warning| match warning.code.as_str() {
-        "program-old-folder-rules" if asked.folder => {
-            "warning: this deployment revives deleted files \
-            that the version ships, and resets file times and modes, one last time"
-                .to_owned()
-        }
-        "program-old-edition" if asked.edition > edition => {
-            notes_on_raising(edition, asked.edition, asked.image.is_some())
+    let running = Preamble::of_names(&rules.agree).unwrap_or_default().edition;
+    let notes = rules.warnings.into_iter().map(|warning| match warning.code.as_str() {
+        "program-old-folder-rules" if asked.folder => LAST_OLD_SWITCH.to_owned(),
+        "program-old-edition" if asked.edition > running => {
+            notes_on_raising(running, asked.edition, asked.image.is_some())
         }
         _ => format!("warning: {warning}"),
     });
@@ -212,24 +170,6 @@ fn notes_on_raising(from: u8, to: u8, has_image: bool) -> String {
     Vec::from_iter(passed.map(|(note, _)| note)).join("\n")
 }
 
-/// Fails if a replica that runs `version` keeps accepting another, as releases up to 0.4.0 do.
-pub(super) async fn check_none_pending(
-    replicas: &[Endpoint],
-    version: &str,
-) -> Result<(), Failure> {
-    for endpoint in replicas {
-        let Ok(status) = status::fetch(&Authorities::of_system(), endpoint).await else { continue };
-        let is_old = status.instance.and_then(|it| it.rules).is_none_or(|it| it.edition_max == 0);
-        let mut accepted = status.deployment.iter().flat_map(|it| &it.accepted);
-        if is_old && accepted.any(|it| it.replica == status.replica && it.version != version) {
-            let message = format!("{endpoint} still accepts another version");
-            return Err(Failure::failed("deploy-outdated", message)
-                .hint("its release cannot withdraw that: upgrade it, and repeat this command"));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,24 +182,16 @@ mod tests {
         assert!(notes_on_raising(3, 4, true).ends_with(IMAGES_FROM_EDITION_4));
     }
 
-    #[test]
-    fn releases_are_named_only_if_a_member_may_still_run_an_older_one() {
-        assert!(note_on_releases(1, 2).unwrap().contains("after 0.5.0"));
-        assert!(note_on_releases(2, 3).unwrap().contains("after 0.6.0"));
-        assert!(note_on_releases(3, 4).unwrap().contains("after 0.7.0"));
-        assert_eq!([note_on_releases(3, 3), note_on_releases(0, 1)], [None, None]);
-    }
-
     #[tokio::test]
     async fn a_member_that_gives_no_status_is_named_if_its_release_matters() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap().to_string();
         let member = parse_url(&format!("http://{address}")).unwrap().endpoint;
-        for folder in [false, true] {
-            let asked = Preamble { folder, ..Preamble::of("app") };
+        for (edition, is_named) in [(0, false), (4, false), (5, true)] {
+            let asked = Preamble { edition, ..Preamble::of("app") };
             let notes = check_sequencer(&member, &Authorities::of_system(), &asked).await.unwrap();
-            assert_eq!(notes.concat().contains(&address), folder);
+            assert_eq!(notes.concat().contains(&address), is_named);
         }
     }
 

@@ -22,7 +22,7 @@ use quorate_proof::{
     as_sent::service_preferences,
     client_signature::{complete_components, signs_header},
     read::READ,
-    receipt::{FinalReceipt, ReceiptError, verify_final, verify_soft},
+    receipt::{FinalReceipt, ReceiptError, verify_final},
 };
 use quorate_types::{Refusal, Request};
 use std::{
@@ -229,15 +229,7 @@ impl Inner {
                 let mut received = response.fields.iter();
                 let (_, value) =
                     received.find(|(name, _)| name == "quorate-final").ok_or_else(malformed)?;
-                let mut headers = vec![
-                    ("quorate-verdict", "verified".to_owned()),
-                    ("quorate-final", value.clone()),
-                ];
-                // The final receipt does not cover the soft one, which older clients look for.
-                let soft =
-                    self.client.with_newest_policy(|it| verify_soft(it, &Strict, sent, response));
-                headers.extend(soft.ok().map(|soft| ("quorate-soft", soft.receipt.value())));
-                headers
+                vec![("quorate-verdict", "verified".to_owned()), ("quorate-final", value.clone())]
             }
         };
         let response = answer.covered().ok_or_else(malformed)?;

@@ -160,9 +160,9 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
     let base = free_ports().to_string();
     let program =
         ["--run", &line, "--files", "app", "--checkpoint-entries", "10", crate::machine::agree()];
+    user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
     // A later edition would take the files of the quorum before its replay differs.
-    let init = ["init", "--dir", "cluster", "--port", &base, "--edition", "2"];
-    user.run(&[&init[..], &program[..]].concat()).exits(0);
+    user.lower_edition("cluster", 2);
     // The last attempt of this replica outlasts the test.
     let text = fs::read_to_string(user.path("cluster/r3/quorate.toml")).unwrap();
     let text = text.replace("start_timeout_ms = 30000", "start_timeout_ms = 600000");
@@ -211,9 +211,9 @@ fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version_sl
     let base = free_ports().to_string();
     let program =
         ["--run", &line, "--files", "app", "--checkpoint-entries", "10", crate::machine::agree()];
+    user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
     // From edition 4 on, nobody votes for a checkpoint while no instance serves.
-    let init = ["init", "--dir", "cluster", "--port", &base, "--edition=3"];
-    user.run(&[&init[..], &program[..]].concat()).exits(0);
+    user.lower_edition("cluster", 3);
     let dev = Dev::start(&user, &["--dir", "cluster"]);
     let fixture = Fixture { ready: dev.event("ready"), user, line };
     let url = gateway(&fixture.ready, 0);

@@ -38,8 +38,10 @@ fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays() {
 
 #[test]
 fn deploying_again_rescues_a_log_that_cannot_be_replayed() {
-    let options = ["--call-timeout", "6000", "--edition", "1"];
-    let Some((fixture, _dev)) = Fixture::start_with(&sleeping_counter(), &options) else { return };
+    let options = ["--call-timeout", "6000"];
+    let Some((fixture, _dev)) = Fixture::start_in(Some(1), &sleeping_counter(), &options) else {
+        return;
+    };
     let again = |operator: usize, version: &[&str]| {
         let config = format!("--config=cluster/r{operator}/quorate.toml");
         fixture.user.run(&[&["deploy", "--output=json", &config, "--again"], version].concat())

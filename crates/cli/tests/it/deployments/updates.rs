@@ -57,7 +57,7 @@ const PACK: &str = r#"
 
 #[test]
 fn a_chain_adopts_a_root_and_each_request_keeps_the_root_that_executed_it() {
-    let Some((fixture, _dev)) = Fixture::start_with(super::COUNTER, &["--edition", "1"]) else {
+    let Some((fixture, _dev)) = Fixture::start_in(Some(1), super::COUNTER, &[]) else {
         return;
     };
     if !fixture.has("namespaces") {

@@ -121,6 +121,9 @@ impl Preamble {
         again: None,
     };
 
+    /// The oldest edition that a new chain or a deployment may ask for: the previous release's.
+    pub const OFFERED_EDITION_MIN: u8 = 4;
+
     /// The most [`Self::own_ports`].
     pub const OWN_PORTS_MAX: usize = 8;
 
