@@ -131,7 +131,7 @@ impl Join {
             .mechanisms
             .iter()
             .flatten()
-            .filter_map(|mechanism| mechanism.check_in(rules.edition).err())
+            .filter_map(|mechanism| mechanism.check_for(&rules).err())
         {
             console.warning(error.code(), &error.to_string());
         }

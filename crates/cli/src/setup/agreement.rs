@@ -133,10 +133,10 @@ pub(crate) fn drop_missing_mechanisms(
     spec: &mut ProgramSpec,
     console: &Console,
 ) -> Result<(), Failure> {
-    let (wanted, is_default) =
-        (spec.rules().mechanisms.unwrap_or_default(), spec.mechanisms.is_none());
+    let wanted = spec.rules().mechanisms.unwrap_or_default();
+    let is_default = spec.mechanisms.is_none();
     for mechanism in &wanted {
-        match mechanism.check_in(spec.rules().edition) {
+        match mechanism.check_for(&spec.rules()) {
             Err(ref error @ ProgramError::Missing { ref reason, .. }) if is_default => {
                 let (name, loss, remedy) = (mechanism.name(), mechanism.loss(), mechanism.remedy());
                 let message =

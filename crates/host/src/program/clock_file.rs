@@ -7,9 +7,7 @@
 use super::{
     Preamble,
     messages::{GuardMessage, TracedProgram},
-    preload,
     request_starts::{LEASE, RequestStart, RequestStarts},
-    rules::edition::Behaviour,
     timer_file::{LoggedTime, OpenedTimerFile, nanoseconds, path_of},
 };
 use rustix::{
@@ -62,13 +60,13 @@ impl ClockFile {
         file.write_all_at(IMAGE, 0)?;
         file.set_len(ROWS_AT + ROWS * ROW_BYTES)?;
         fcntl_add_seals(&file, SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL)?;
-        let behaviour = Behaviour::of(rules);
+        let behaviour = rules.behaviour();
         Ok(Self {
             file,
             starts: RequestStarts::new(behaviour),
             current: RequestStart::default(),
             lease_end: Duration::ZERO,
-            has_file_time: rules.edition >= preload::EDITION_MIN,
+            has_file_time: behaviour.has_library,
             is_steady: behaviour.has_steady_clock,
             boot_ns: None,
         })

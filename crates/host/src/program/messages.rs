@@ -41,8 +41,6 @@ pub(crate) struct TracedProgram {
     pub(crate) folders: Vec<(PathBuf, String)>,
     /// Whether the files of its root get equal attributes too.
     pub(crate) names_root: bool,
-    /// The edition of its version.
-    pub(crate) edition: u8,
     pub(crate) behaviour: Behaviour,
     /// The signal that its first process gets at a stop.
     pub(crate) stop_signal: i32,

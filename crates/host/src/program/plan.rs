@@ -101,15 +101,16 @@ impl ProgramPlan {
     }
 
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
-        let Behaviour { dates_python, dates_touched_files, dates_all_files, .. } =
-            Behaviour::of(&self.rules());
-        let keeps_set_times = self.rules().edition >= 3;
+        let behaviour = self.rules().behaviour();
+        let Behaviour {
+            keeps_set_times, dates_python, dates_touched_files, dates_all_files, ..
+        } = behaviour;
         let rules =
             DatingRules { keeps_set_times, dates_python, dates_touched_files, dates_all_files };
         let times = FileTimes::watch(&self.home, start, rules);
         let times =
             times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;
-        Some(if self.rules().folder { times.with_user_home(&self.home) } else { times })
+        Some(if behaviour.has_equal_files { times.with_user_home(&self.home) } else { times })
     }
 }
 

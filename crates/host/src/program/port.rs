@@ -83,7 +83,8 @@ pub(super) struct ProgramPorts {
 impl ProgramPorts {
     pub(super) fn claim(rules: &Preamble, is_worker: bool) -> io::Result<Self> {
         let named = rules.own_ports.iter().flatten().count();
-        let count = match (rules.has(Mechanism::Trace) && rules.edition > 0, is_worker) {
+        let count = match (rules.has(Mechanism::Trace) && rules.behaviour().agrees_ports, is_worker)
+        {
             (false, _) => 0,
             (true, false) => named + SPARES,
             (true, true) => named + WORKER_SPARES,

@@ -18,9 +18,6 @@ const IMAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/answers.so"));
 const OPENSSL_IMAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/openssl.so"));
 const VARIABLE: &str = "LD_PRELOAD";
 
-/// The first edition that has the library in `answers/`.
-pub(super) const EDITION_MIN: u8 = 3;
-
 /// Returns its path in a program's folder.
 pub(super) fn path(home: &Path) -> PathBuf {
     files::agreed(home).join("answers.so")

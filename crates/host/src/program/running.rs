@@ -21,7 +21,7 @@ use super::{
     messages::GuardMessage,
     plan::readiness,
     port::{ExposedPorts, ProgramPorts},
-    rules::{edition::Behaviour, preamble::ResponseRules},
+    rules::preamble::ResponseRules,
     sandbox::{guard::ProcessRole, stop::Stopped},
     versions::{
         ProgramVersions,
@@ -71,7 +71,7 @@ impl ProgramPlan {
         let inputs = store.prepare_inputs(&self.command)?;
         self.create_folder(self.start_time())?;
         rules.check_folder(&self.home)?;
-        if Behaviour::of(&rules).has_databases {
+        if rules.behaviour().has_databases {
             remove_others(&self.home, &rules.further_names(), self.start_time())?;
         }
         Ok(Part::all_of(self, inputs))

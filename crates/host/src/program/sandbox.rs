@@ -117,7 +117,6 @@ pub(super) struct Sandbox {
     exceptions: SandboxExceptions,
     /// Whether the program gets the same process ids, host name and paths as all other instances.
     is_equal: bool,
-    edition: u8,
     behaviour: Behaviour,
 }
 
@@ -190,8 +189,7 @@ impl Sandbox {
         let linked = plan.secret_folders.link_targets(&plan.home)?;
         Ok(Self {
             is_equal: plan.rules().has(Mechanism::Namespaces),
-            edition: plan.rules().edition,
-            behaviour: Behaviour::of(&plan.rules()),
+            behaviour: plan.rules().behaviour(),
             home: absolute(&plan.home)?,
             files: plan.files.as_ref().map(absolute).transpose()?,
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
@@ -219,7 +217,7 @@ impl Sandbox {
     }
 
     fn maps_user(&self) -> bool {
-        self.is_equal && self.edition >= 2
+        self.is_equal && self.behaviour.maps_user
     }
 
     /// Lets the next child of this process enter the sandbox. The process must have one thread, and
@@ -247,7 +245,7 @@ impl Sandbox {
     pub(super) fn enter(&self, line: &str) -> io::Result<()> {
         let mut access = AccessList::of(self, line, |name| env::var_os(name))?;
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
-        let compile = || filter::compile(fallbacks, self.edition, self.user_calls());
+        let compile = || filter::compile(fallbacks, self.behaviour, self.user_calls());
         let filters = self.kernel.seccomp.then(compile).transpose()?;
         if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
             mounts::name_host(image.host_name.as_deref())?;

@@ -88,7 +88,7 @@ use super::{
     store_folder::StoreFolder,
     versions::ProgramVersions,
 };
-use crate::text::parse_digest;
+use crate::{program::rules::edition::Behaviour, text::parse_digest};
 use kept_layer::KeptLayer;
 use manifest::{Form, Manifest, read_manifest, write_manifest};
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
@@ -496,8 +496,9 @@ impl KeptStates {
         };
         let (length, manifest) = read().map_err(FilesError::at(file))?;
         // A new member lacks the version. If that proves to be older, its start fills the holes.
-        let edition = self.versions().rules_of(&manifest.version).map_or(3, |rules| rules.edition);
-        unpack(file, folder, Holes::decide(edition, length, folder))
+        let rules = self.versions().rules_of(&manifest.version);
+        let behaviour = rules.map_or(Behaviour::NEWEST, |rules| rules.behaviour());
+        unpack(file, folder, Holes::decide(behaviour, length, folder))
     }
 
     /// Turns an unpacked folder into a kept state.

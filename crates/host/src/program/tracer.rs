@@ -65,6 +65,7 @@ use super::{
     messages::{GuardMessage, TracedProgram},
     versions::root::ImageOwners,
 };
+use crate::program::rules::edition::Behaviour;
 use attributes::{
     Attributes, PendingStat,
     owners::{Answer, Viewer},
@@ -177,7 +178,7 @@ enum AfterCall {
 
 pub(super) struct Tracer {
     init: i32,
-    edition: u8,
+    behaviour: Behaviour,
     /// Whether init has started the program. What init does is not the same in all releases.
     is_running: bool,
     clock: Clock,
@@ -216,9 +217,9 @@ impl Tracer {
         Ok(Self {
             init,
             users: has_users.then(|| Users::new(&program.user)),
-            edition: program.edition,
+            behaviour: program.behaviour,
             is_running: false,
-            clock: Clock::new(program.edition, program.behaviour, files.clock),
+            clock: Clock::new(program.behaviour, files.clock),
             timers: files.timers.map(Timers::new),
             streams: Streams::default(),
             devices: Devices::new(&program),
@@ -405,7 +406,7 @@ impl Tracer {
                 }
                 [kind @ libc::AT_UID..=libc::AT_EGID, _] => _ = self.show_id(thread, at, kind),
                 [libc::AT_RANDOM, address] => {
-                    _ = self.streams.seed_image(thread, address, self.edition)
+                    _ = self.streams.seed_image(thread, address, self.behaviour)
                 }
                 _ => {}
             }

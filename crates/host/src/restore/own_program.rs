@@ -101,7 +101,7 @@ impl OwnProgram {
         // Under `timers`, every call moves the clock.
         if self.has_layer2 || rules.has(Mechanism::Timers) {
             HarmlessReads::None
-        } else if rules.edition < 2 {
+        } else if !rules.behaviour().distrusts_reads {
             HarmlessReads::All
         } else {
             HarmlessReads::Promised {

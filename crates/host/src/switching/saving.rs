@@ -43,7 +43,8 @@ impl SaveAttempts {
         }
         let saving = program.plan().saving.clone();
         let rules = program.plan().rules();
-        let grace = if rules.folder { self.needed.max(saving.timeout) } else { OLD_TIMEOUT };
+        let waits = rules.behaviour().waits_for_save;
+        let grace = if waits { self.needed.max(saving.timeout) } else { OLD_TIMEOUT };
         let versions = ProgramVersions::beside(&program.plan().home);
         let (stopped, output) = program.stop_after_saving(time, grace).await;
         disk.check_after()?;
@@ -79,7 +80,8 @@ pub(crate) async fn try_stop(
     time: UnixMillis,
 ) -> Result<(), (Stopped, String)> {
     let plan = program.plan();
-    let grace = if plan.rules().folder { plan.saving.timeout * 2 } else { OLD_TIMEOUT };
+    let waits = plan.rules().behaviour().waits_for_save;
+    let grace = if waits { plan.saving.timeout * 2 } else { OLD_TIMEOUT };
     let (stopped, output) = program.stop_after_saving(time, grace).await;
     let Some(cause) = cause_of(stopped, grace) else { return Ok(()) };
     if is_tolerated(stopped, program.plan(), version, &DiskMargin::default()) {
@@ -136,8 +138,8 @@ fn keeps_files(stopped: Stopped, rules: &Preamble, is_unusual: bool) -> bool {
     match stopped {
         Stopped::Lost => false,
         Stopped::CutShort => true,
-        _ if !rules.folder => true,
-        Stopped::Failed => rules.edition < 3 && !is_unusual,
+        _ if !rules.behaviour().waits_for_save => true,
+        Stopped::Failed => !rules.behaviour().needs_clean_exit && !is_unusual,
         _ => false,
     }
 }

@@ -70,15 +70,15 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     if has_layer2 && let Err(reason) = rules.check_layer2() {
         return Err(Refusal::new(400, "deploy-malformed", reason));
     }
-    quorate_host::BodyRules::new(&rules.replace.unwrap_or_default())
+    quorate_host::BodyRules::new(rules.replace.as_deref().unwrap_or_default())
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
-    let volatile_fields = rules.volatile.unwrap_or_default();
+    let volatile_fields = rules.volatile.clone().unwrap_or_default();
     AnswerRules { volatile_fields, ..AnswerRules::default() }
         .check()
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
-    for mechanism in rules.mechanisms.unwrap_or_default() {
+    for mechanism in rules.mechanisms.iter().flatten() {
         mechanism
-            .check_in(rules.edition)
+            .check_for(&rules)
             .map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
     }
     if new.again.is_some()

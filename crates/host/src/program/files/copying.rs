@@ -4,6 +4,7 @@
 //! tracer hides them. An older program can see them, so they are filled wherever that fits.
 
 use super::room::Room;
+use crate::program::rules::edition::Behaviour;
 use rustix::{
     fs::{FallocateFlags, SeekFrom, fallocate, ioctl_ficlone, seek},
     io::Errno,
@@ -30,9 +31,9 @@ pub(crate) enum Holes {
 }
 
 impl Holes {
-    /// Decides for a program of this edition, and holes of this size that would be filled at `to`.
-    pub(crate) fn decide(edition: u8, bytes: u64, to: &Path) -> Self {
-        if edition >= 3 || bytes > 0 && bytes > Room::of(to).bytes / COPIES {
+    /// Decides for a program with this behaviour, and holes of this size that would be filled at `to`.
+    pub(crate) fn decide(behaviour: Behaviour, bytes: u64, to: &Path) -> Self {
+        if behaviour.hides_holes || bytes > 0 && bytes > Room::of(to).bytes / COPIES {
             Self::Keep
         } else {
             Self::Fill
@@ -200,7 +201,9 @@ mod tests {
 
     #[test]
     fn an_older_program_gets_holes_only_if_their_filling_cannot_fit() {
-        let decide = |edition, bytes| Holes::decide(edition, bytes, &std::env::temp_dir());
+        let decide = |edition, bytes| {
+            Holes::decide(Behaviour::of_edition(edition), bytes, &std::env::temp_dir())
+        };
         assert_eq!(
             [decide(2, 1), decide(2, u64::MAX), decide(3, 1)],
             [Holes::Fill, Holes::Keep, Holes::Keep]

@@ -4,7 +4,7 @@ use super::{
     PYTHON_CACHE,
     copying::{Holes, copy_file, hole_bytes},
 };
-use crate::program::{FilesError, files};
+use crate::program::{FilesError, files, rules::edition::Behaviour};
 use quorate_proof::sha256;
 use quorate_system::files::short;
 use quorate_types::Digest;
@@ -139,7 +139,7 @@ pub(crate) fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
 /// Copies a file or a link. Anything else, such as a socket, is skipped.
 pub(crate) fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     let bytes = hole_bytes(&short(from)?.symlink_metadata()?);
-    copy_entry_with(from, to, Holes::decide(0, bytes, to))
+    copy_entry_with(from, to, Holes::decide(Behaviour::default(), bytes, to))
 }
 
 /// Like [`copy_entry`], which keeps holes only if their filling cannot fit.

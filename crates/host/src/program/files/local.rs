@@ -4,6 +4,7 @@
 //! as a PID file, even a client's upload. From then on, only a file that holds one number does.
 
 use super::{PYTHON_CACHE, ROOTS};
+use crate::program::rules::edition::Behaviour;
 use quorate_system::files::short;
 use std::{
     ffi::OsStr,
@@ -19,16 +20,16 @@ const PID_BYTES_MAX: u64 = 16;
 
 /// Whether an entry with this name in a state may be local, under any edition.
 pub(crate) fn may_be_local(name: &Path) -> bool {
-    is_local_name(name, 0)
+    is_local_name(name, Behaviour::default())
 }
 
 /// Whether every entry with this name is local.
-pub(crate) fn is_local_name(name: &Path, edition: u8) -> bool {
+pub(crate) fn is_local_name(name: &Path, behaviour: Behaviour) -> bool {
     let last = name.file_name().unwrap_or_default();
     let in_home = name.parent() == Some(Path::new(ROOTS[1]));
     last == PYTHON_CACHE
         || in_home && CACHES.iter().any(|cache| last == *cache)
-        || edition < 3 && has_pid_name(name)
+        || !behaviour.keeps_pid_names && has_pid_name(name)
 }
 
 /// Whether a folder with this name is a cache, wherever it is.

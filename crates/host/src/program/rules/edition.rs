@@ -1,95 +1,185 @@
-//! Names what edition 4 has changed. No other code compares an edition with that number.
+//! The table of all differences between editions. No other code compares an edition's number to
+//! decide how a program runs.
 //!
-//! `docs/internals/formats.md` defines each change. Logs replay through all of them.
+//! `docs/internals/formats.md` defines each difference. Logs replay through all of them, so a row
+//! never changes once its edition is released.
 
-use super::preamble::Preamble;
 use crate::program::files;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// How a version's program is treated. The default is that of the older editions.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Behaviour {
+/// The edition of new chains.
+pub(crate) const NEWEST: u8 = 4;
+
+/// What decides on a version's behaviour.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Basis {
+    pub(crate) edition: u8,
+    /// Whether it has folder preservation, which is older than editions.
+    pub(crate) folder: bool,
+    pub(crate) image: bool,
+}
+
+/// Which versions have a row of the table.
+#[derive(Clone, Copy)]
+enum Since {
+    /// Those with folder preservation.
+    Folder,
+    /// Those of this edition, and later ones.
+    Edition(u8),
+    /// Likewise, but only images.
+    Images(u8),
+}
+
+impl Since {
+    const fn includes(self, basis: Basis) -> bool {
+        match self {
+            Self::Folder => basis.folder,
+            Self::Edition(first) => basis.edition >= first,
+            Self::Images(first) => basis.image && basis.edition >= first,
+        }
+    }
+}
+
+macro_rules! table {
+    ($($(#[$doc:meta])* $flag:ident: $since:expr,)*) => {
+        /// How a version's program is treated. The default is that of the oldest versions.
+        #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+        pub(crate) struct Behaviour {
+            $($(#[$doc])* pub(crate) $flag: bool,)*
+        }
+
+        impl Behaviour {
+            pub(crate) const fn of(basis: Basis) -> Self {
+                use Since::{Edition, Folder, Images};
+                Self { $($flag: $since.includes(basis),)* }
+            }
+        }
+    };
+}
+
+table! {
+    /// Whether a state has an index, which keeps deletions, times, modes and hard links.
+    preserves_folder: Folder,
+    /// Whether its umask is 022, and the files in its user's home get agreed times.
+    has_equal_files: Folder,
+    /// Whether a switch waits for it to save, and discards the files of a save that has failed.
+    waits_for_save: Folder,
+
+    /// Whether it gets `QUORATE_EDITION`, and each script that it starts has its own randomness.
+    separates_scripts: Edition(1),
+    /// Whether children in other process groups get `SIGTERM`.
+    signals_daemons: Edition(1),
+    /// Whether `fsync` and its like succeed without effect.
+    ignores_syncs: Edition(1),
+    /// Whether it can read its clock from a mapped file.
+    has_clock_file: Edition(1),
+    /// Whether each command's name has its own `AT_RANDOM`.
+    seeds_commands: Edition(1),
+    /// Whether its clock adds no real time before the first request.
+    holds_start_time: Edition(1),
+    /// Whether waits for a `futex` or a `timerfd` count as sleeps.
+    counts_waits: Edition(1),
+    /// Whether its further listeners get spare ports, and its clients have an agreed port.
+    agrees_ports: Edition(1),
+    /// Whether standard input, bulk reads and `/proc/sys/kernel/random/uuid` have agreed values.
+    agrees_devices: Edition(1),
+    /// Whether a file keeps its inode number and birth time when it is renamed.
+    tracks_files: Edition(1),
+
+    /// Whether its user is `quorate`, with `namespaces`.
+    maps_user: Edition(2),
+    /// Whether a state's hash covers the hashes of its files.
+    hashes_by_file: Edition(2),
+    /// Whether its replicas always announce their states.
+    announces_states: Edition(2),
+    /// Whether glibc rounds equally on processors with and without FMA.
+    rounds_equally: Edition(2),
+    /// Whether a read without an answer restores an instance, unless it is on a read route.
+    distrusts_reads: Edition(2),
+    /// Whether a near deadline arrives once a thread has waited for it repeatedly.
+    reaches_deadlines: Edition(2),
+
+    /// Whether any error after `SIGTERM` discards its files.
+    needs_clean_exit: Edition(3),
+    /// Whether a death by `SIGBUS`, `SIGXFSZ` or `SIGKILL` ends it, also in a replay.
+    ends_with_deaths: Edition(3),
+    /// Whether its limit of descriptors is the same on all machines.
+    limits_descriptors: Edition(3),
+    /// Whether a state has entries named `*.pid`, unless they hold one number.
+    keeps_pid_names: Edition(3),
+    /// Whether a state has named pipes.
+    keeps_pipes: Edition(3),
+    /// Whether copies keep holes, which it cannot see.
+    hides_holes: Edition(3),
+    /// Whether a file keeps a time that it has set.
+    keeps_set_times: Edition(3),
+    /// Whether setting or removing an extended attribute fails.
+    refuses_attributes: Edition(3),
+    /// Whether the files of its root have equal attributes.
+    names_root: Edition(3),
+    /// Whether it gets the library in `answers/`.
+    has_library: Edition(3),
+    /// Whether Python's `sqlite3` reads the tracer's clock.
+    traces_sqlite: Edition(3),
+    /// Whether only a further file makes the tracer forget others.
+    forgets_on_growth: Edition(3),
+    /// Whether a replica replaces a state of it that a quorum contradicts.
+    follows_quorum: Edition(3),
+
     /// Whether its first process gets the stop signal alone, and its keepers decide on the stop.
-    pub(crate) ends_in_order: bool,
+    ends_in_order: Edition(4),
     /// Whether the crash of one of its servers ends it.
-    pub(crate) ends_with_servers: bool,
-    /// Whether only those processes are keepers that can hold data.
-    pub(crate) finds_keepers: bool,
-    /// Whether `getppid` hides the end of a parent during a stop.
-    pub(crate) keeps_parents: bool,
-    /// Whether the tracer gives it its image's users, and their files.
-    pub(crate) has_users: bool,
-    /// Whether its image alone decides on the time zone, the locale and the temporary folder.
-    pub(crate) has_own_surroundings: bool,
-    /// Whether its entrypoint is process 1 of its namespace, instead of init.
-    pub(crate) is_process_one: bool,
+    ends_with_servers: Edition(4),
     /// Whether OpenSSL draws from the tracer, and mixes nothing in.
-    pub(crate) agrees_openssl: bool,
+    agrees_openssl: Edition(4),
     /// Whether a `Content-Encoding` that nobody has registered counts as none.
-    pub(crate) ignores_unknown_codings: bool,
+    ignores_unknown_codings: Edition(4),
     /// Whether its clock avoids whole milliseconds, and gains nothing from an event loop's turns.
-    pub(crate) has_steady_clock: bool,
-    /// Whether its state records which volumes were filled.
-    pub(crate) records_volumes: bool,
+    has_steady_clock: Edition(4),
     /// Whether Python's sources get agreed times like any other file.
-    pub(crate) dates_python: bool,
+    dates_python: Edition(4),
     /// Whether a file gets its request's time if only its attributes have changed.
-    pub(crate) dates_touched_files: bool,
+    dates_touched_files: Edition(4),
     /// Whether `NODE_OPTIONS` has no needless quotes, which `node $NODE_OPTIONS` would pass on.
-    pub(crate) has_bare_node_options: bool,
+    has_bare_node_options: Edition(4),
     /// Whether a listing is sorted as a whole, and not in the pieces that it is read in.
-    pub(crate) sorts_whole_folders: bool,
+    sorts_whole_folders: Edition(4),
     /// Whether it cannot hide its descriptors, which only a tracer of root would still see.
-    pub(crate) stays_inspectable: bool,
+    stays_inspectable: Edition(4),
     /// Whether files get their time in locked folders too, and after inotify has overflowed.
-    pub(crate) dates_all_files: bool,
+    dates_all_files: Edition(4),
     /// Whether it cannot make a network namespace.
-    pub(crate) shares_network: bool,
+    shares_network: Edition(4),
     /// Whether its checkpoints need the votes of a quorum.
-    pub(crate) has_voted_checkpoints: bool,
+    has_voted_checkpoints: Edition(4),
     /// Whether it can have dumps and further images, so that a start removes the state of one.
-    pub(crate) has_databases: bool,
+    has_databases: Edition(4),
+    /// Whether only those processes are keepers that can hold data.
+    finds_keepers: Images(4),
+    /// Whether `getppid` hides the end of a parent during a stop.
+    keeps_parents: Images(4),
+    /// Whether the tracer gives it its image's users, and their files.
+    has_users: Images(4),
+    /// Whether its image alone decides on the time zone, the locale and the temporary folder.
+    has_own_surroundings: Images(4),
+    /// Whether its entrypoint is process 1 of its namespace, instead of init.
+    is_process_one: Images(4),
+    /// Whether its state records which volumes were filled.
+    records_volumes: Images(4),
 }
 
 impl Behaviour {
-    /// The first edition that has any of this.
-    pub(super) const EDITION: u8 = 4;
+    /// The behaviour of a new chain's program without an image.
+    pub(crate) const NEWEST: Self = Self::of_edition(NEWEST);
 
     /// Returns the behaviour of a program without an image.
-    pub(crate) fn of_edition(edition: u8) -> Self {
-        Self::of(&Preamble { edition, ..Preamble::default() })
+    pub(crate) const fn of_edition(edition: u8) -> Self {
+        Self::of(Basis { edition, folder: true, image: false })
     }
 
     /// Whether a file keeps its real time, which Python compares with that in a compiled file.
     pub(crate) fn keeps_real_time(self, path: &Path) -> bool {
         !self.dates_python && files::is_python(path)
-    }
-
-    pub(crate) fn of(rules: &Preamble) -> Self {
-        let is_new = rules.edition >= Self::EDITION;
-        let is_container = is_new && rules.image.is_some();
-        Self {
-            ends_in_order: is_new,
-            ends_with_servers: is_new,
-            finds_keepers: is_container,
-            keeps_parents: is_container,
-            has_users: is_container,
-            has_own_surroundings: is_container,
-            is_process_one: is_container,
-            agrees_openssl: is_new,
-            ignores_unknown_codings: is_new,
-            has_steady_clock: is_new,
-            records_volumes: is_container,
-            dates_python: is_new,
-            dates_touched_files: is_new,
-            has_bare_node_options: is_new,
-            sorts_whole_folders: is_new,
-            stays_inspectable: is_new,
-            dates_all_files: is_new,
-            shares_network: is_new,
-            has_voted_checkpoints: is_new,
-            has_databases: is_new,
-        }
     }
 }

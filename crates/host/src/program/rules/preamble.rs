@@ -13,7 +13,7 @@
 
 use super::{
     dumps::{self, DumpRules},
-    edition::Behaviour,
+    edition::{self, Basis, Behaviour},
     further::{self, FurtherImage},
     mechanism::AGREED_PORT,
 };
@@ -107,7 +107,7 @@ impl Preamble {
     pub const NEWEST: Self = Self {
         folder: true,
         contained: true,
-        edition: 4,
+        edition: edition::NEWEST,
         mechanisms: None,
         replace: None,
         own_ports: None,
@@ -129,6 +129,12 @@ impl Preamble {
 
     /// The value with which a deployment drops what it would inherit, such as its root.
     pub const NONE: &str = "none";
+
+    /// Returns how the version's program is treated.
+    pub(crate) fn behaviour(&self) -> Behaviour {
+        let Self { edition, folder, .. } = *self;
+        Behaviour::of(Basis { edition, folder, image: self.image.is_some() })
+    }
 
     /// Returns the hash of the version's root.
     #[must_use]
@@ -159,7 +165,7 @@ impl Preamble {
             || !self.with.is_empty()
             || self.has(Mechanism::Settle)
         {
-            return Some(Behaviour::EDITION);
+            return Some(4);
         }
         if self.env_file_hash().is_some() || self.image.is_some() {
             return Some(3);
@@ -267,7 +273,7 @@ impl Preamble {
         FurtherImage::check_all(&self.with)?;
         self.dump.iter().try_for_each(|dump| dump.check(&self.further_names()))?;
         let Some(ports) = &self.own_ports else { return Ok(()) };
-        if !self.has(Mechanism::Trace) || self.edition == 0 {
+        if !self.has(Mechanism::Trace) || !self.behaviour().agrees_ports {
             return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
         }
         if ports.len() > Self::OWN_PORTS_MAX || ports.contains(&0) || ports.contains(&AGREED_PORT) {
@@ -282,21 +288,19 @@ impl Preamble {
         if self.image.is_some() && (!has_mechanisms || self.edition < 3) {
             return Err("--image needs the mechanisms `trace` and `namespaces`, and edition 3");
         }
-        if self.has(Mechanism::Settle)
-            && (!self.has(Mechanism::Trace) || self.edition < Behaviour::EDITION)
-        {
+        if self.has(Mechanism::Settle) && (!self.has(Mechanism::Trace) || self.edition < 4) {
             return Err("`settle` and `timers` need `trace` in --agree, and edition 4");
         }
         if self.mechanisms.clone().map(Mechanism::complete) != self.mechanisms {
             return Err("`timers` needs `settle` and `offline`");
         }
-        if self.user().is_some() && !Behaviour::of(self).has_users {
+        if self.user().is_some() && !self.behaviour().has_users {
             return Err("--user needs edition 4");
         }
-        if !self.with.is_empty() && !Behaviour::of(self).is_process_one {
+        if !self.with.is_empty() && !self.behaviour().is_process_one {
             return Err("--with needs --image, and edition 4");
         }
-        if self.dump.is_some() && !Behaviour::of(self).has_databases {
+        if self.dump.is_some() && !self.behaviour().has_databases {
             return Err("--dump needs edition 4");
         }
         if (self.root.is_some() || self.image.is_some()) && self.root_hash().is_none() {
@@ -382,7 +386,7 @@ impl ResponseRules {
         Ok(Self {
             body,
             volatile: Arc::new(rules.volatile.clone().unwrap_or_default()),
-            ignores_unknown_codings: Behaviour::of(rules).ignores_unknown_codings,
+            ignores_unknown_codings: rules.behaviour().ignores_unknown_codings,
         })
     }
 }

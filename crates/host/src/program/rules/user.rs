@@ -54,10 +54,10 @@ impl Preamble {
     /// Checks that the program could use a folder. As the agreed user, a superuser loses its rights
     /// over other users' folders.
     pub fn check_folder(&self, folder: &Path) -> Result<(), FilesError> {
-        if self.edition >= 3 {
+        if self.behaviour().keeps_set_times {
             file_times::check_precision(folder)?;
         }
-        if self.edition < 2
+        if !self.behaviour().maps_user
             || !self.has(Mechanism::Namespaces)
             || !rustix::process::geteuid().is_root()
         {

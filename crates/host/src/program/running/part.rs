@@ -15,7 +15,7 @@ use crate::{
         plan::InheritedFiles,
         port::ProgramPorts,
         preload,
-        rules::{edition::Behaviour, mechanism::AGREED_PORT},
+        rules::mechanism::AGREED_PORT,
         sandbox::{
             self, Sandbox, environment,
             guard::{GuardedJob, ProcessRole},
@@ -254,12 +254,13 @@ impl PreparedPart {
             sandbox.network_of = self.network_of;
         }
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
+        let behaviour = rules.behaviour();
         // The file's mapping would move fixed addresses, unless every machine allows it.
-        let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
+        let is_fast =
+            is_traced && behaviour.has_clock_file && !rules.has(Mechanism::FixedAddresses);
         let clock_file = is_fast.then(|| ClockFile::create(&rules)).and_then(Result::ok);
-        let has_library = clock_file.is_some()
-            && rules.edition >= preload::EDITION_MIN
-            && preload::write(&plan.home).is_ok();
+        let has_library =
+            clock_file.is_some() && behaviour.has_library && preload::write(&plan.home).is_ok();
         let system_watch = match &plan.system {
             Some(watch) if is_traced => Some(watch.start(plan)?),
             _ => None,
@@ -283,11 +284,10 @@ impl PreparedPart {
             openssl_library: plan.write_openssl_library()?,
             lock: files::lock(&plan.home),
             descriptors: rules.descriptors(),
-            umask: rules.folder.then_some(folder::UMASK),
+            umask: behaviour.has_equal_files.then_some(folder::UMASK),
             traced,
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
-            signals_daemons: rules.edition > 0,
-            behaviour: Behaviour::of(&rules),
+            behaviour,
             is_script: script.is_some(),
         };
         let (guard, output) = self.start_guard(&ProcessRole::Guard(job, sandbox), port)?;
@@ -345,10 +345,11 @@ impl ProgramPlan {
         };
         let seen = files::agreed(self.seen_home());
         let folder = files::agreed(&self.home);
-        let is_bare = Behaviour::of(rules).has_bare_node_options;
+        let behaviour = rules.behaviour();
+        let is_bare = behaviour.has_bare_node_options;
         let quotes = if is_bare { NodeQuotes::IfNeeded } else { NodeQuotes::Always };
         let mut prepared = agreed.prepare_seen_at(&folder, &seen, line, quotes)?;
-        if rules.edition > 0 {
+        if behaviour.separates_scripts {
             prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
         }
         if rules.has(Mechanism::Java) {
@@ -356,13 +357,13 @@ impl ProgramPlan {
         }
         if rules.has(Mechanism::Trace) {
             prepared = prepared.under_tracer(&seen);
-            if rules.edition >= 3 {
+            if behaviour.traces_sqlite {
                 agreed::use_traced_databases(&folder).map_err(FilesError::at(&folder))?;
             }
             if rules.has(Mechanism::Timers) {
                 agreed::use_timed_clocks(&folder).map_err(FilesError::at(&folder))?;
             }
-        } else if rules.edition > 0 {
+        } else if behaviour.separates_scripts {
             let [folder, seen] = [&self.home, self.seen_home()].map(files::temporary);
             prepared = prepared.counting_starts(&folder, &seen).map_err(FilesError::at(&folder))?;
         }
@@ -380,15 +381,14 @@ impl ProgramPlan {
     /// Returns what the tracer has to know, as far as it is equal at every start.
     fn traced(&self, image: Option<&ImageStart>) -> TracedProgram {
         let rules = self.rules();
-        let mut behaviour = Behaviour::of(&rules);
+        let mut behaviour = rules.behaviour();
         // Otherwise a crash just after an answer would stop every replay.
         behaviour.ends_with_servers &= !self.saving.survives_crashes;
         TracedProgram {
             gate_port: self.gate_port,
             is_sealed: self.author == Author::Rehearser,
             own_ports: rules.own_ports.clone().unwrap_or_default(),
-            names_root: rules.root.is_some() && rules.edition >= 3,
-            edition: rules.edition,
+            names_root: rules.root.is_some() && behaviour.names_root,
             behaviour,
             edits_go: rules.has(Mechanism::Go),
             settles: rules.has(Mechanism::Settle),
@@ -404,7 +404,7 @@ impl ProgramPlan {
     fn write_openssl_library(&self) -> io::Result<Option<PathBuf>> {
         let rules = self.rules();
         let has_agreed_bytes = rules.has(Mechanism::Trace) && self.agreed.is_some();
-        if !has_agreed_bytes || !Behaviour::of(&rules).agrees_openssl {
+        if !has_agreed_bytes || !rules.behaviour().agrees_openssl {
             return Ok(None);
         }
         preload::write_openssl(&self.home)?;

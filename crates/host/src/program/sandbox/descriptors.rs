@@ -8,7 +8,7 @@ use std::io;
 impl Preamble {
     /// Returns the program's limit, unless it inherits one.
     pub(crate) fn descriptors(&self) -> Option<u64> {
-        if self.edition >= 3 { Some(AGREED_DESCRIPTORS) } else { None }
+        self.behaviour().limits_descriptors.then_some(AGREED_DESCRIPTORS)
     }
 
     /// Checks that this process could give a program its limit.

@@ -1,7 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{Preamble, files, rules::edition::Behaviour};
+use crate::program::{Preamble, files};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -50,7 +50,7 @@ const ROOT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 pub(crate) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsString, OsString)> {
     let mut all: Vec<(OsString, OsString)> =
         FIXED.iter().map(|(name, value)| (name.into(), value.into())).collect();
-    if rules.edition >= 2 {
+    if rules.behaviour().rounds_equally {
         // The C library's functions round differently on processors with these instructions.
         all.push(("GLIBC_TUNABLES".into(), "glibc.cpu.hwcaps=-FMA,-FMA4".into()));
     }
@@ -63,7 +63,7 @@ pub(crate) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsStri
     if rules.image.is_some() {
         all.retain(|(name, _)| OMITTED_IN_IMAGES.iter().all(|omitted| name != omitted));
     }
-    if Behaviour::of(rules).has_own_surroundings {
+    if rules.behaviour().has_own_surroundings {
         all.retain(|(name, _value)| SURROUNDINGS.iter().all(|omitted| name != omitted));
     }
     if rules.root.is_some() {

@@ -102,22 +102,26 @@ pub(super) enum UserCalls {
 /// Compiles the filters for a process that is about to start a program.
 pub(super) fn compile(
     fallbacks: Fallbacks,
-    edition: u8,
+    behaviour: Behaviour,
     users: UserCalls,
 ) -> io::Result<Vec<BpfProgram>> {
     let mut denials = Denials::default();
     denials.deny_landlock_bypasses();
-    if edition > 0 {
+    if behaviour.ignores_syncs {
         denials.deny_all(NO_EFFECT, &SYNCS);
+    }
+    if behaviour.has_clock_file {
         // A write to the clock file that waits for a page would block the replica's next one.
         denials.deny_all(ENOSYS, &[libc::SYS_userfaultfd]);
     }
-    if edition >= 3 {
-        // A checkpoint keeps no attributes, and holes differ between instances.
+    if behaviour.refuses_attributes {
+        // A checkpoint keeps no attributes.
         denials.deny_attributes(users);
+    }
+    if behaviour.hides_holes {
         denials.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, FS_IOC_FIEMAP)]);
     }
-    if Behaviour::of_edition(edition).shares_network {
+    if behaviour.shares_network {
         denials.deny_own_network();
     }
     // An image's one real user owns everything, but entrypoints expect these calls to succeed.

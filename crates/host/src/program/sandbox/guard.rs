@@ -85,8 +85,6 @@ pub(crate) struct GuardedJob {
     pub(crate) descriptors: Option<u64>,
     pub(crate) traced: Option<TracedProgram>,
     pub(crate) has_fixed_addresses: bool,
-    /// Whether processes that have left the group get `SIGTERM` too.
-    pub(crate) signals_daemons: bool,
     pub(crate) behaviour: Behaviour,
     /// Whether it is a dump script, which has done its work when it exits with 0.
     pub(crate) is_script: bool,
@@ -127,7 +125,7 @@ impl GuardedJob {
     fn stop_of_program(&self) -> StopRules {
         if !self.behaviour.ends_in_order {
             return StopRules::Old(OldStop {
-                signals_daemons: self.signals_daemons,
+                signals_daemons: self.behaviour.signals_daemons,
                 first_signal: self.image.as_ref().map(|image| image.stop_signal),
                 is_program: true,
                 is_traced: self.traced.is_some(),

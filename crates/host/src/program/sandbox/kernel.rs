@@ -11,6 +11,7 @@ use super::{
     mounts, overlay, seal,
     supervisor::wait_for_tracer,
 };
+use crate::program::rules::edition::Behaviour;
 use landlock::{
     ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,
 };
@@ -167,7 +168,7 @@ impl Probe {
         match self {
             Self::Landlock => landlock_abi().map(|abi| abi.to_string()),
             Self::Seccomp => {
-                filter::compile(Fallbacks::default(), 0, UserCalls::Real)?
+                filter::compile(Fallbacks::default(), Behaviour::default(), UserCalls::Real)?
                     .iter()
                     .try_for_each(filter::apply)?;
                 Ok(String::new())

@@ -11,14 +11,14 @@ use std::{collections::BTreeMap, fs, io, sync::Mutex};
 impl Mechanism {
     /// Checks that this machine offers the mechanism. The first call takes a few milliseconds.
     pub fn check(self) -> Result<(), ProgramError> {
-        self.check_in(Preamble::NEWEST.edition)
+        self.check_for(&Preamble::NEWEST)
     }
 
-    /// Like [`Self::check`], for a version of any edition.
-    pub fn check_in(self, edition: u8) -> Result<(), ProgramError> {
+    /// Like [`Self::check`], for a version with these rules.
+    pub fn check_for(self, rules: &Preamble) -> Result<(), ProgramError> {
         static REFUSALS: Mutex<BTreeMap<(Mechanism, bool), Option<String>>> =
             Mutex::new(BTreeMap::new());
-        let maps_user = self == Self::Namespaces && edition >= 2;
+        let maps_user = self == Self::Namespaces && rules.behaviour().maps_user;
         let mut refusals = locked(&REFUSALS);
         let refusal = match refusals.get(&(self, maps_user)) {
             Some(known) => known.clone(),
@@ -56,7 +56,7 @@ impl Preamble {
 
     /// Returns why this machine cannot rehearse such a program, if it cannot.
     pub(crate) fn why_not_sealed(&self) -> Option<String> {
-        let outcome = Probe::Seal { maps_user: self.edition >= 2 }.run_in_child();
+        let outcome = Probe::Seal { maps_user: self.behaviour().maps_user }.run_in_child();
         let refusal = outcome.unwrap_or_else(|error| Err(error.to_string())).err()?;
         Some(format!(
             "this machine forbids a sealed instance ({refusal}); in a unit, add `net` to \
@@ -67,7 +67,7 @@ impl Preamble {
     /// Checks that this machine offers all mechanisms, and enough descriptors.
     pub fn check_machine(&self) -> Result<(), ProgramError> {
         self.check_descriptors()?;
-        self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_in(self.edition))
+        self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_for(self))
     }
 }
 

@@ -23,9 +23,7 @@ use super::{
     spare::StoreSpare,
     start::KeptState,
 };
-use crate::program::{
-    DumpRules, FilesError, Preamble, ProgramPlan, files::ROOTS, rules::edition::Behaviour,
-};
+use crate::program::{DumpRules, FilesError, Preamble, ProgramPlan, files::ROOTS};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::{
     files::{make_folder, rename, sync_parent},
@@ -79,7 +77,7 @@ impl KeptStates {
         manifest.form != Form::Dump
             && !self.versions().contains(&manifest.version)
             && !kept_layer::exists(folder)
-            && writer.is_some_and(|rules| Behaviour::of(&rules).has_databases)
+            && writer.is_some_and(|rules| rules.behaviour().has_databases)
     }
 
     /// Returns the version that has written the files at a point, if they are due, and the rules

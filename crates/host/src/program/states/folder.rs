@@ -98,7 +98,7 @@ type Listing = BTreeMap<Name, (PathBuf, Metadata)>;
 
 /// Lists a folder under the name `root`, and opens the folders that a program has locked. It does
 /// not enter folders that are local to a replica.
-fn list(folder: &Path, root: &str, edition: u8) -> io::Result<Listing> {
+fn list(folder: &Path, root: &str, behaviour: Behaviour) -> io::Result<Listing> {
     let mut found = Listing::new();
     let mut pending = vec![(folder.to_owned(), PathBuf::from(root), folder.symlink_metadata()?)];
     while let Some((path, name, metadata)) = pending.pop() {
@@ -106,7 +106,7 @@ fn list(folder: &Path, root: &str, edition: u8) -> io::Result<Listing> {
             let reason = format!("the program has made a path of more than {PATH_BYTES_MAX} bytes");
             return Err(io::Error::other(reason));
         }
-        if metadata.is_dir() && !is_local_name(&name, edition) {
+        if metadata.is_dir() && !is_local_name(&name, behaviour) {
             files::restore_permissions(&path, 0o700);
             for entry in fs::read_dir(short(&path)?)? {
                 let entry = entry?;
@@ -114,7 +114,7 @@ fn list(folder: &Path, root: &str, edition: u8) -> io::Result<Listing> {
                 pending.push((path.join(&last), name.join(last), entry.metadata()?));
             }
         }
-        let is_kept_fifo = metadata.file_type().is_fifo() && edition >= 3;
+        let is_kept_fifo = metadata.file_type().is_fifo() && behaviour.keeps_pipes;
         if metadata.is_dir() || metadata.is_file() || metadata.is_symlink() || is_kept_fifo {
             found.insert(name_of(&name).to_vec(), (path, metadata));
         }
@@ -122,21 +122,21 @@ fn list(folder: &Path, root: &str, edition: u8) -> io::Result<Listing> {
     Ok(found)
 }
 
-fn list_roots(folder: &Path, edition: u8) -> io::Result<Listing> {
-    let [work, home] = ROOTS.map(|root| list(&folder.join(root), root, edition));
+fn list_roots(folder: &Path, behaviour: Behaviour) -> io::Result<Listing> {
+    let [work, home] = ROOTS.map(|root| list(&folder.join(root), root, behaviour));
     Ok(work?.into_iter().chain(home?).collect())
 }
 
 /// Lists the entries that belong to the state, and warns if an older edition leaves out data.
-fn list_state(kept: &Path, edition: u8) -> io::Result<Listing> {
-    let mut found = list_roots(kept, edition)?;
+fn list_state(kept: &Path, behaviour: Behaviour) -> io::Result<Listing> {
+    let mut found = list_roots(kept, behaviour)?;
     found.retain(|_, (path, metadata)| !is_pid_file(path, metadata));
     let mut names = found.keys().map(|name| path_of(name));
-    if let Some(name) = names.find(|name| has_pid_name(name) && is_local_name(name, edition)) {
+    if let Some(name) = names.find(|name| has_pid_name(name) && is_local_name(name, behaviour)) {
         let reason = "backups and other replicas do not get this entry, because it is named *.pid";
         warn!(?name, code = "program-old-edition", "{reason}");
     }
-    found.retain(|name, _| !is_local_name(path_of(name), edition));
+    found.retain(|name, _| !is_local_name(path_of(name), behaviour));
     Ok(found)
 }
 
@@ -148,14 +148,15 @@ impl FolderIndex {
         shipped: &Path,
         previous: Self,
         mut hashes: HashCache,
-        edition: u8,
+        behaviour: Behaviour,
     ) -> io::Result<()> {
         let ids = ContentIds::of(kept);
-        let found = list_state(kept, edition)?;
-        let shipped = list(shipped, ROOTS[0], edition)?;
+        let found = list_state(kept, behaviour)?;
+        let shipped = list(shipped, ROOTS[0], behaviour)?;
         let mut deleted = previous.deleted;
         deleted.extend(shipped.keys().cloned());
-        deleted.retain(|name| !found.contains_key(name) && !is_local_name(path_of(name), edition));
+        deleted
+            .retain(|name| !found.contains_key(name) && !is_local_name(path_of(name), behaviour));
 
         let mut names = BTreeMap::<_, Vec<&Name>>::new();
         for (name, (_, metadata)) in &found {
@@ -183,7 +184,7 @@ impl FolderIndex {
                 _ => Kind::Written,
             };
             entries.insert(name.clone(), IndexEntry { kind, mode: metadata.mode() & 0o7777 });
-            times.extend(match Behaviour::of_edition(edition).keeps_real_time(path) {
+            times.extend(match behaviour.keeps_real_time(path) {
                 true => FileTime::new(0, 0).0,
                 false => FileTime::new(metadata.mtime(), metadata.mtime_nsec()).0,
             });

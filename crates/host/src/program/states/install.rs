@@ -30,8 +30,8 @@ impl ProgramPlan {
             }
             _ => {
                 files::recreate(&self.home, self.files.as_deref(), time)?;
-                if self.rules().folder {
-                    folder::normalise(&self.home, None, time, self.rules().edition)
+                if self.rules().behaviour().preserves_folder {
+                    folder::normalise(&self.home, None, time, self.rules().behaviour())
                         .map_err(FilesError::at(&self.home))?;
                 }
                 Ok(())
@@ -80,12 +80,13 @@ impl InheritedFiles {
     ) -> Result<(), FilesError> {
         if let Some(index) = FolderIndex::read(&self.kept).map_err(FilesError::at(&self.kept))? {
             return index
-                .install(&self.kept, (new_files, rules.edition), home, time)
+                .install(&self.kept, (new_files, rules.behaviour()), home, time)
                 .map_err(FilesError::at(home));
         }
         self.install_without_index(home, new_files, time)?;
-        if rules.folder {
-            normalise(home, Some(new_files), time, rules.edition).map_err(FilesError::at(home))?;
+        if rules.behaviour().preserves_folder {
+            normalise(home, Some(new_files), time, rules.behaviour())
+                .map_err(FilesError::at(home))?;
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ impl KeptStates {
         }
         let is_older = |manifest: &Manifest| {
             let writer = self.versions().rules_of(&manifest.shipped.unwrap_or(manifest.version));
-            writer.is_none_or(|rules| rules.edition < 3)
+            writer.is_none_or(|rules| !rules.behaviour().follows_quorum)
         };
         let older = self.all_kept().filter_map(|folder| read_manifest(&folder)).filter(is_older);
         Some(older.map(|manifest| manifest.next.next()).max().unwrap_or_default())

@@ -193,7 +193,7 @@ impl KeptStates {
             running.and_then(|version| self.versions().rules_of(&version)).unwrap_or_default();
         rules.checkpoint_entries.or(configured).is_some()
             || rules.again.is_some()
-            || rules.edition >= 2
+            || rules.behaviour().announces_states
     }
 
     /// Returns the versions that kept states name. Fails if a manifest is unreadable.

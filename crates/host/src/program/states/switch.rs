@@ -164,10 +164,11 @@ impl KeptStates {
     ) -> io::Result<()> {
         let version = self.versions().folder(&start.version);
         let rules = Preamble::of(&fs::read_to_string(version.join("line"))?);
-        if !rules.folder {
+        let behaviour = rules.behaviour();
+        if !behaviour.preserves_folder {
             return Ok(());
         }
-        if rules.edition >= 2 {
+        if behaviour.hashes_by_file {
             fs::write(kept.join(BY_FILE_MARK), "")?;
         }
         // Without stamps, the files are read.
@@ -178,7 +179,7 @@ impl KeptStates {
             &version.join("files"),
             previous.flatten().unwrap_or_default(),
             HashCache::of_shipped(home),
-            rules.edition,
+            behaviour,
         )
     }
 

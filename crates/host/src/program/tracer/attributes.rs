@@ -94,7 +94,6 @@ pub(super) struct Attributes {
     identities: Option<Identities>,
     library: Option<Library>,
     owners: ImageOwners,
-    edition: u8,
     behaviour: Behaviour,
 }
 
@@ -108,10 +107,9 @@ impl Attributes {
             folders: program.folders.clone(),
             names_root: program.names_root,
             paths: HashMap::new(),
-            identities: (program.edition > 0).then(|| Identities::new(program.edition)),
+            identities: program.behaviour.tracks_files.then(|| Identities::new(program.behaviour)),
             library,
             owners,
-            edition: program.edition,
             behaviour: program.behaviour,
         }
     }
@@ -220,7 +218,7 @@ impl Attributes {
             if stat.answer.is_statx { (4, 5, 14, 8..16) } else { (1, 6, 11, 9..15) };
         let is_folder = mode as u32 & libc::S_IFMT == libc::S_IFDIR;
         let time_at = |word: usize| [words[word], words[word + 1]];
-        let is_dated = if self.edition >= 3 {
+        let is_dated = if self.behaviour.keeps_set_times {
             is_set_time(time_at(modified), time_at(if stat.answer.is_statx { 12 } else { 13 }))
         } else {
             (words[modified + 1] as u32).is_multiple_of(1_000_000)
@@ -256,7 +254,7 @@ impl Attributes {
         if is_folder {
             words[size] = FOLDER_BYTES;
         }
-        if self.edition >= 3 {
+        if self.behaviour.hides_holes {
             let blocks = if stat.answer.is_statx { 6 } else { 8 };
             words[blocks] = words[size].div_ceil(UNIT_BYTES).next_multiple_of(8);
         }
@@ -360,8 +358,12 @@ mod tests {
     #[test]
     fn a_root_names_every_file_but_the_kernels_and_no_name_has_a_real_number() {
         let folders = vec![("/data".into(), "/work/data".into())];
-        let program =
-            TracedProgram { folders, names_root: true, edition: 3, ..TracedProgram::default() };
+        let program = TracedProgram {
+            folders,
+            names_root: true,
+            behaviour: Behaviour::of_edition(3),
+            ..TracedProgram::default()
+        };
         let attributes = Attributes::new(&program, None, ImageOwners::default());
         let name = |path: &str| attributes.name(Path::new(path)).map(String::from_utf8);
         for (path, expected) in [

@@ -70,8 +70,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// Without a request, the clock is real.
 #[derive(Default)]
 pub(super) struct Clock {
-    edition: u8,
-    is_steady: bool,
+    behaviour: Behaviour,
     request: Option<RequestClock>,
     starts: RequestStarts,
     /// `None` without a clock file.
@@ -110,10 +109,9 @@ pub(super) struct PendingWait {
 }
 
 impl Clock {
-    pub(super) fn new(edition: u8, behaviour: Behaviour, file: Option<File>) -> Self {
+    pub(super) fn new(behaviour: Behaviour, file: Option<File>) -> Self {
         Self {
-            edition,
-            is_steady: behaviour.has_steady_clock,
+            behaviour,
             request: None,
             starts: RequestStarts::new(behaviour),
             rows: file.map(Rows::new),
@@ -123,7 +121,7 @@ impl Clock {
     /// Notes that the program starts under the time that was announced last, if any.
     pub(super) fn on_start(&mut self) {
         if let Some(clock) = self.request.as_mut()
-            && self.edition > 0
+            && self.behaviour.holds_start_time
         {
             clock.lease = START_LEASE;
         }
@@ -135,11 +133,13 @@ impl Clock {
     }
 
     pub(super) fn begin(&mut self, time: UnixMillis) {
-        self.request = Some(RequestClock::new(self.starts.begin(time), self.is_steady));
+        self.request =
+            Some(RequestClock::new(self.starts.begin(time), self.behaviour.has_steady_clock));
     }
 
     pub(super) fn begin_reads(&mut self, time: UnixMillis) {
-        self.request = Some(RequestClock::new(self.starts.begin_reads(time), self.is_steady));
+        self.request =
+            Some(RequestClock::new(self.starts.begin_reads(time), self.behaviour.has_steady_clock));
     }
 
     pub(super) fn forget(&mut self, thread: Thread) {
@@ -153,7 +153,7 @@ impl Clock {
     /// Whether a thread has to stop at every call, because its clock is about to gain.
     pub(super) fn follows(&self, thread: Thread) -> bool {
         let own = self.request.as_ref().and_then(|clock| clock.threads.get(&thread));
-        self.is_steady && own.is_some_and(|own| own.calls >= CALLS_PER_MICROSECOND)
+        self.behaviour.has_steady_clock && own.is_some_and(|own| own.calls >= CALLS_PER_MICROSECOND)
     }
 
     /// Looks at a call of a thread that is followed.
@@ -173,8 +173,8 @@ impl Clock {
             return None;
         }
         self.rows.iter_mut().for_each(|it| it.claim(call));
-        let edition = self.edition;
-        self.with_row(call.thread, |clock| Self::answer(clock, call, edition))?
+        let behaviour = self.behaviour;
+        self.with_row(call.thread, |clock| Self::answer(clock, call, behaviour))?
     }
 
     /// Runs a step with what the thread has done in the vDSO, and leaves the result to the vDSO.
@@ -191,7 +191,7 @@ impl Clock {
         Some(result)
     }
 
-    fn answer(clock: &mut RequestClock, call: &SystemCall, edition: u8) -> Option<Action> {
+    fn answer(clock: &mut RequestClock, call: &SystemCall, behaviour: Behaviour) -> Option<Action> {
         let thread = call.thread;
         let is_absolute = |flags| flags as i32 & libc::TIMER_ABSTIME != 0;
         match (call.number, call.arguments) {
@@ -201,7 +201,7 @@ impl Clock {
             (libc::SYS_time, _) => answer_read(call, clock.now(thread)),
             (libc::SYS_clock_nanosleep, [_, flags, address, ..]) if is_absolute(flags) => {
                 let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
-                clock.wait(thread, length, edition);
+                clock.wait(thread, length, behaviour);
                 Some(action)
             }
             (libc::SYS_clock_nanosleep, [_, _, address, ..]) => {
@@ -219,11 +219,11 @@ impl Clock {
                 let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
                 // No request waits for a later timer.
                 if length < LEASE {
-                    clock.wait(thread, length, edition);
+                    clock.wait(thread, length, behaviour);
                 }
                 Some(action)
             }
-            (libc::SYS_futex, [_, _, _, address, ..]) if edition > 0 => {
+            (libc::SYS_futex, [_, _, _, address, ..]) if behaviour.counts_waits => {
                 let deadline = read_timespec(thread, address)?;
                 let request = clock.start.number;
                 shift_deadline(thread, address, clock.now(thread))?;
@@ -247,9 +247,9 @@ impl Clock {
         self.request.as_ref().filter(|it| {
             it.start.number == wait.request && result == -i64::from(libc::ETIMEDOUT)
         })?;
-        let edition = self.edition;
+        let behaviour = self.behaviour;
         self.with_row(thread, |clock| {
-            clock.wait(thread, wait.deadline.saturating_sub(clock.now(thread)), edition)
+            clock.wait(thread, wait.deadline.saturating_sub(clock.now(thread)), behaviour)
         })
     }
 }
@@ -288,8 +288,8 @@ impl RequestClock {
     }
 
     /// Counts a wait for an absolute deadline that is this far away.
-    fn wait(&mut self, thread: Thread, length: Duration, edition: u8) {
-        if edition < 2 || length >= SLEEP_MIN || length.is_zero() {
+    fn wait(&mut self, thread: Thread, length: Duration, behaviour: Behaviour) {
+        if !behaviour.reaches_deadlines || length >= SLEEP_MIN || length.is_zero() {
             return self.sleep(thread, length);
         }
         let deadline = self.now(thread) + length;
@@ -387,8 +387,7 @@ mod tests {
     #[test]
     fn a_steady_clock_gains_only_in_a_thread_that_waits_for_nothing_else() {
         let thread = Thread(nix::unistd::Pid::from_raw(1));
-        let mut clock =
-            Clock::new(4, Behaviour { has_steady_clock: true, ..Behaviour::default() }, None);
+        let mut clock = Clock::new(Behaviour::of_edition(4), None);
         for (call, start, gain) in [(libc::SYS_epoll_wait, 7_505, 0), (libc::SYS_write, 7_515, 10)]
         {
             clock.begin(UnixMillis(7));
@@ -412,7 +411,7 @@ mod tests {
             request.read(thread) > LEASE
         };
         for edition in [0, 1] {
-            let mut clock = Clock::new(edition, Behaviour::default(), None);
+            let mut clock = Clock::new(Behaviour::of_edition(edition), None);
             clock.begin(UnixMillis(7));
             clock.on_start();
             assert_eq!(runs_on(&mut clock), edition == 0);
@@ -428,9 +427,9 @@ mod tests {
         for edition in [1, 2] {
             let mut clock = RequestClock::new(RequestStarts::default().begin(UnixMillis(7)), false);
             for (waited, moved) in [(Duration::ZERO, 0), (STUCK_AFTER, 1), (length, 2)] {
-                clock.wait(thread, length, edition);
+                clock.wait(thread, length, Behaviour::of_edition(edition));
                 clock.short_waits.values_mut().for_each(|wait| wait.since -= waited);
-                clock.wait(thread, length, edition);
+                clock.wait(thread, length, Behaviour::of_edition(edition));
                 assert_eq!(
                     clock.now(thread) - clock.start.time,
                     length * moved * u32::from(edition - 1)

@@ -22,6 +22,7 @@ use super::{
 use crate::program::{
     descendants::{ids_in, process_tree, stat_word},
     parent_of,
+    rules::edition::Behaviour,
 };
 use libc::{SIGBUS, SIGKILL, SIGXFSZ};
 use nix::unistd::Pid;
@@ -37,7 +38,8 @@ pub(super) struct Deaths {
     init: Thread,
     /// An image's process 1, whose namespace lies below that of init.
     pub(super) process_one: Option<Thread>,
-    edition: u8,
+    /// Whether a death counts in a replay, and by other signals than `SIGKILL`.
+    counts_all: bool,
     /// Whether the program executes requests for the first time.
     pub(super) is_live: bool,
     /// Whether the whole program is ending.
@@ -51,7 +53,7 @@ pub(super) struct Deaths {
 }
 
 impl Deaths {
-    pub(super) fn new(init: i32, edition: u8) -> Self {
+    pub(super) fn new(init: i32, behaviour: Behaviour) -> Self {
         let killed = Default::default();
         let sending = Default::default();
         let dependents = Default::default();
@@ -59,7 +61,7 @@ impl Deaths {
         Self {
             init,
             process_one: None,
-            edition,
+            counts_all: behaviour.ends_with_deaths,
             is_live: false,
             is_over: false,
             killed,
@@ -118,9 +120,9 @@ impl Deaths {
 
     fn is_loss(&self, thread: Thread, signal: i32) -> bool {
         match signal {
-            SIGKILL => !self.killed.contains(&thread) && (self.is_live || self.edition >= 3),
-            SIGXFSZ => !self.killed.contains(&thread) && self.edition >= 3,
-            SIGBUS => self.edition >= 3,
+            SIGKILL => !self.killed.contains(&thread) && (self.is_live || self.counts_all),
+            SIGXFSZ => !self.killed.contains(&thread) && self.counts_all,
+            SIGBUS => self.counts_all,
             _ => false,
         }
     }
@@ -187,7 +189,9 @@ mod tests {
     const THREAD: Thread = Thread(Pid::from_raw(i32::MAX));
 
     fn loses(edition: u8, is_live: bool, status: i32) -> bool {
-        Deaths { is_live, ..Deaths::new(i32::MAX - 1, edition) }.on_exit(THREAD, status).is_some()
+        Deaths { is_live, ..Deaths::new(i32::MAX - 1, Behaviour::of_edition(edition)) }
+            .on_exit(THREAD, status)
+            .is_some()
     }
 
     #[test]
@@ -206,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_kill_by_the_program_excuses_a_thread_but_not_the_next_with_its_id() {
-        let mut deaths = Deaths::new(i32::MAX - 1, 3);
+        let mut deaths = Deaths::new(i32::MAX - 1, Behaviour::of_edition(3));
         deaths.killed.insert(THREAD);
         assert_eq!(deaths.on_exit(THREAD, SIGKILL), None);
         deaths.forget(THREAD);

@@ -6,7 +6,7 @@
 use super::{
     Action, OpenedFiles, SystemCall, Thread, TracedProgram, family::Family, randomness::Streams,
 };
-use crate::program::clock_file;
+use crate::program::{clock_file, rules::edition::Behaviour};
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use std::{
     collections::BTreeMap,
@@ -32,9 +32,9 @@ const BULK_BYTES_MIN: usize = 64 << 10;
 const FIRST_DRAW: u64 = 0x7175_6f72_7365_6564;
 
 /// Opens the descriptors that a program has to inherit.
-pub(super) fn open(edition: u8) -> io::Result<Vec<OwnedFd>> {
+pub(super) fn open(behaviour: Behaviour) -> io::Result<Vec<OwnedFd>> {
     let mut files = vec![(File::open(RANDOM_PATH)?, RANDOM)];
-    if edition > 0 {
+    if behaviour.agrees_devices {
         // A read that the tracer misses must fail, instead of giving an empty UUID.
         files.push((File::options().write(true).open("/dev/full")?, UUID));
     }
@@ -57,8 +57,7 @@ fn original(thread: Thread, descriptor: u64) -> Option<i32> {
 }
 
 pub(super) struct Devices {
-    edition: u8,
-    agrees_openssl: bool,
+    behaviour: Behaviour,
     /// What each process has not read yet of its UUID.
     uuids: BTreeMap<Thread, Vec<u8>>,
     opened: Option<OpenedFiles>,
@@ -67,8 +66,7 @@ pub(super) struct Devices {
 impl Devices {
     pub(super) fn new(program: &TracedProgram) -> Self {
         Self {
-            edition: program.edition,
-            agrees_openssl: program.behaviour.agrees_openssl,
+            behaviour: program.behaviour,
             uuids: BTreeMap::new(),
             opened: program.opened.as_deref().and_then(OpenedFiles::open),
         }
@@ -121,9 +119,10 @@ impl Devices {
         };
         let size = Some(size.min(DRAW_BYTES_MAX) as usize).filter(|it| *it > 0)?;
         let is_bulk = |file: u64| {
-            self.edition > 0 && (file as i32 == libc::STDIN_FILENO || size >= BULK_BYTES_MIN)
+            self.behaviour.agrees_devices
+                && (file as i32 == libc::STDIN_FILENO || size >= BULK_BYTES_MIN)
         };
-        let is_first = self.agrees_openssl && call.arguments[3] == FIRST_DRAW;
+        let is_first = self.behaviour.agrees_openssl && call.arguments[3] == FIRST_DRAW;
         let bytes = match file {
             Some(file) if original(thread, file)? == UUID => {
                 self.read_uuid(thread.process()?, size, streams)
@@ -145,7 +144,7 @@ impl Devices {
         let is = |known: &str| path == std::path::Path::new(known);
         let descriptor = if is(RANDOM_PATH) || is("/dev/random") {
             RANDOM
-        } else if is(UUID_PATH) && self.edition > 0 {
+        } else if is(UUID_PATH) && self.behaviour.agrees_devices {
             self.forget(thread.process()?);
             UUID
         } else {

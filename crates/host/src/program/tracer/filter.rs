@@ -13,7 +13,7 @@ use super::{
     },
     users::{CHANGING_CALLS, READING_CALLS},
 };
-use crate::program::{preload, rules::edition::Behaviour};
+use crate::program::rules::edition::Behaviour;
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction,
     SeccompCmpArgLen::{Dword, Qword},
@@ -52,14 +52,14 @@ const ALWAYS: [libc::c_long; 14] = [
 /// Makes this traced process and its descendants stop at those calls. Returns the descriptors of
 /// the random devices, which they have to inherit.
 pub(in crate::program) fn install(program: &TracedProgram) -> io::Result<Vec<OwnedFd>> {
-    let devices = devices::open(program.edition)?;
+    let devices = devices::open(program.behaviour)?;
     let filter = compile(program).map_err(io::Error::other)?;
     seccompiler::apply_filter(&filter).map_err(io::Error::other)?;
     Ok(devices)
 }
 
 fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
-    let TracedProgram { edition, behaviour, .. } = *program;
+    let behaviour = program.behaviour;
     let first_is = |value: &i32| {
         SeccompRule::new(vec![SeccompCondition::new(0, Dword, Eq, value.cast_unsigned().into())?])
     };
@@ -97,15 +97,8 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
         }
     }
     stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_PDEATHSIG), (1, libc::SIGKILL)])?;
-    if edition > 0 {
-        add_edition_1(&mut rules)?;
-    }
-    if edition >= 3 {
-        for whence in [libc::SEEK_DATA, libc::SEEK_HOLE] {
-            stop_at(&mut rules, libc::SYS_lseek, &[(2, whence)])?;
-        }
-    }
-    if edition >= preload::EDITION_MIN {
+    add_agreed_values(&mut rules, behaviour)?;
+    if behaviour.has_library {
         pass_direct_calls(&mut rules, behaviour)?;
         rules.insert(libc::SYS_seccomp, Vec::new());
         stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_SECCOMP)])?;
@@ -174,10 +167,28 @@ fn stop_at(rules: &mut Rules, call: i64, arguments: &[(u8, i32)]) -> Result<(), 
     Ok(())
 }
 
-fn add_edition_1(rules: &mut Rules) -> Result<(), BackendError> {
-    rules.extend(
-        [libc::SYS_accept, libc::SYS_accept4, libc::SYS_close_range].map(|it| (it, Vec::new())),
-    );
+fn add_agreed_values(rules: &mut Rules, behaviour: Behaviour) -> Result<(), BackendError> {
+    if behaviour.agrees_ports {
+        rules.extend([libc::SYS_accept, libc::SYS_accept4].map(|call| (call, Vec::new())));
+        let only_ipv6 = [(1, libc::IPPROTO_IPV6), (2, libc::IPV6_V6ONLY)];
+        stop_at(rules, libc::SYS_setsockopt, &only_ipv6)?;
+    }
+    if behaviour.agrees_devices {
+        add_devices(rules)?;
+    }
+    if behaviour.counts_waits {
+        stop_at(rules, libc::SYS_timerfd_settime, &[(1, libc::TFD_TIMER_ABSTIME)])?;
+    }
+    if behaviour.hides_holes {
+        for whence in [libc::SEEK_DATA, libc::SEEK_HOLE] {
+            stop_at(rules, libc::SYS_lseek, &[(2, whence)])?;
+        }
+    }
+    Ok(())
+}
+
+fn add_devices(rules: &mut Rules) -> Result<(), BackendError> {
+    rules.insert(libc::SYS_close_range, Vec::new());
     let mut stop_at = |call, arguments: &[_]| stop_at(rules, call, arguments);
     for call in [libc::SYS_read, libc::SYS_readv] {
         stop_at(call, &[(0, libc::STDIN_FILENO)])?;
@@ -188,8 +199,7 @@ fn add_edition_1(rules: &mut Rules) -> Result<(), BackendError> {
         stop_at(libc::SYS_fcntl, &[(0, device), (1, libc::F_SETFD)])?;
         stop_at(libc::SYS_ioctl, &[(0, device), (1, SET_CLOSE_ON_EXEC)])?;
     }
-    stop_at(libc::SYS_setsockopt, &[(1, libc::IPPROTO_IPV6), (2, libc::IPV6_V6ONLY)])?;
-    stop_at(libc::SYS_timerfd_settime, &[(1, libc::TFD_TIMER_ABSTIME)])
+    Ok(())
 }
 
 fn add_users(rules: &mut Rules) -> Result<(), BackendError> {

@@ -3,7 +3,7 @@
 //! The number is a hash of the path at which the file was first seen, and of how many files were
 //! seen there before. The real inode number and birth time tell files apart.
 
-use crate::program::{preload, rules::user::Owner};
+use crate::program::rules::{edition::Behaviour, user::Owner};
 use quorate_proof::sha256;
 use std::{
     collections::{HashMap, VecDeque},
@@ -38,10 +38,10 @@ pub(super) struct Identities {
 }
 
 impl Identities {
-    pub(super) fn new(edition: u8) -> Self {
+    pub(super) fn new(behaviour: Behaviour) -> Self {
         Self {
-            files: RecentMap::new(edition),
-            counts: RecentMap::new(edition),
+            files: RecentMap::new(behaviour),
+            counts: RecentMap::new(behaviour),
             held: VecDeque::new(),
         }
     }
@@ -103,8 +103,8 @@ struct RecentMap<K, V> {
 }
 
 impl<K: Eq + Hash, V> RecentMap<K, V> {
-    fn new(edition: u8) -> Self {
-        let ignores_repeats = edition >= preload::EDITION_MIN;
+    fn new(behaviour: Behaviour) -> Self {
+        let ignores_repeats = behaviour.forgets_on_growth;
         Self { newer: HashMap::new(), older: HashMap::new(), generation: 1, ignores_repeats }
     }
 
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn an_entry_that_is_in_use_is_never_forgotten() {
-        let mut map = RecentMap::new(1);
+        let mut map = RecentMap::new(Behaviour::of_edition(1));
         for key in 1..3 * REMEMBERED_MIN {
             map.entry(key, || key);
             assert_eq!(*map.entry(0, || key), 1);
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn from_edition_3_on_only_an_added_entry_begins_a_generation() {
         for (edition, after_repeat) in [(2, 2), (3, 1)] {
-            let mut map = RecentMap::new(edition);
+            let mut map = RecentMap::new(Behaviour::of_edition(edition));
             for key in (0..REMEMBERED_MIN).chain([0]) {
                 map.entry(key, || ());
             }

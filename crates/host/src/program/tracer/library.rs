@@ -47,7 +47,7 @@ pub(super) struct Library {
 impl Library {
     /// Tells the library the ports and the rules. Until then, it lets the tracer answer.
     pub(super) fn new(program: &TracedProgram, clock_file: &File) -> Option<Self> {
-        if program.edition < preload::EDITION_MIN {
+        if !program.behaviour.has_library {
             return None;
         }
         let dates_python = program.behaviour.dates_python.into();

@@ -17,7 +17,7 @@ pub(super) use options::PostponedCall;
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
 use crate::{
     listener,
-    program::{Notice, notices::Notices, preload},
+    program::{Notice, notices::Notices, rules::edition::Behaviour},
 };
 use address::Address;
 use options::SocketOption;
@@ -50,7 +50,7 @@ pub(super) enum PendingAddress {
 }
 
 pub(super) struct Network {
-    edition: u8,
+    behaviour: Behaviour,
     /// The agreed port, or that of an image.
     port: u16,
     table: PortTable,
@@ -101,7 +101,7 @@ impl Network {
         let connections = Default::default();
         let ipv6_only = Default::default();
         Self {
-            edition: program.edition,
+            behaviour: program.behaviour,
             port: program.seen_port,
             table: PortTable::new(program),
             gate_port: program.gate_port,
@@ -150,7 +150,7 @@ impl Network {
             libc::SYS_getpeername if self.connections.has(thread, socket) => {
                 AfterCall::Address(PendingAddress::Peer(at))
             }
-            libc::SYS_getpeername if self.edition >= preload::EDITION_MIN => {
+            libc::SYS_getpeername if self.behaviour.has_library => {
                 AfterCall::Address(PendingAddress::PeerOf(at, socket))
             }
             libc::SYS_getsockname | libc::SYS_getpeername => {
@@ -218,11 +218,11 @@ impl Network {
     fn bind(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
         let is_usual =
             address.is_ipv4() && address.value == (Ipv4Addr::LOCALHOST, self.port).into();
-        self.on_loopback.set(thread, socket, is_usual && self.edition > 0);
+        self.on_loopback.set(thread, socket, is_usual && self.behaviour.agrees_ports);
         let (host, port) =
             address.is_local().then(|| (address.value.ip(), address.value.port()))?;
         if port == self.port {
-            self.listeners.set(thread, socket, self.edition > 0);
+            self.listeners.set(thread, socket, self.behaviour.agrees_ports);
             return address.set_port(self.table.real(port)?);
         }
         // Clients bind port 0 without a host, and must still reach other machines.

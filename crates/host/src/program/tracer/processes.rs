@@ -52,7 +52,7 @@ impl Processes {
             behaviour: program.behaviour,
             family: Family::default(),
             keepers: Keepers::new(program),
-            deaths: Deaths::new(init, program.edition),
+            deaths: Deaths::new(init, program.behaviour),
             crashes: Crashes::new(program.behaviour.ends_with_servers),
             process_one: program.behaviour.is_process_one.then(ProcessOne::default),
             signals: Signals::default(),

@@ -2,6 +2,7 @@
 //! the instances share. No client can predict them.
 
 use super::{Thread, identities::short_hash};
+use crate::program::rules::edition::Behaviour;
 use quorate_types::Digest;
 use ring::hmac::{self, HMAC_SHA256, Key};
 use std::{collections::BTreeMap, fs};
@@ -52,9 +53,18 @@ impl Streams {
         Some(bytes)
     }
 
-    /// From edition 1 on, each command's name has a stream, because commands start in any order.
-    pub(super) fn seed_image(&mut self, thread: Thread, address: u64, edition: u8) -> Option<()> {
-        let name = if edition > 0 { short_hash(&fs::read(thread.entry("comm")).ok()?) } else { 0 };
+    /// Each command's name may have a stream, because commands start in any order.
+    pub(super) fn seed_image(
+        &mut self,
+        thread: Thread,
+        address: u64,
+        behaviour: Behaviour,
+    ) -> Option<()> {
+        let name = if behaviour.seeds_commands {
+            short_hash(&fs::read(thread.entry("comm")).ok()?)
+        } else {
+            0
+        };
         thread.write(address, &self.draw(IMAGE_STREAM - name, 16)?)
     }
 

@@ -36,7 +36,7 @@ use crate::program::{
     FilesError, Image, ImageConfig, ImageRules, Preamble,
     descendants::has_signal,
     files::{self, ROOTS},
-    rules::{edition::Behaviour, mechanism::AGREED_HOME, user::ImageUser},
+    rules::{mechanism::AGREED_HOME, user::ImageUser},
 };
 use nix::sys::signal::Signal;
 use quorate_types::Digest;
@@ -229,7 +229,7 @@ impl ImageStart {
         rules: &Preamble,
         line: &str,
     ) -> Result<Option<Self>, FilesError> {
-        let records_volumes = Behaviour::of(rules).records_volumes;
+        let records_volumes = rules.behaviour().records_volumes;
         let hosts = rules.further_names();
         let Some((unpacked, rules)) = rules.unpacked_root().zip(rules.image.as_ref()) else {
             return Ok(None);

@@ -1,9 +1,7 @@
 //! Decides which rules a deployed version gets.
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
-use crate::program::{
-    DumpRules, FilesError, FurtherImage, ImageRules, Mechanism, Preamble, rules::edition::Behaviour,
-};
+use crate::program::{DumpRules, FilesError, FurtherImage, ImageRules, Mechanism, Preamble};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 
@@ -29,7 +27,7 @@ impl ProgramVersions {
 
     /// Whether a version's checkpoints need a quorum's votes, on a chain without a layer 2.
     pub fn needs_checkpoint_votes(&self, version: &Digest) -> bool {
-        self.rules_of(version).is_some_and(|rules| Behaviour::of(&rules).has_voted_checkpoints)
+        self.rules_of(version).is_some_and(|rules| rules.behaviour().has_voted_checkpoints)
     }
 
     /// Like [`Self::add`], but the version inherits the rules of the first one and of those that

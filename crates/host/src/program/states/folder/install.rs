@@ -5,7 +5,6 @@ use super::{
     shipped_mode, spare::Spare,
 };
 use crate::program::{
-    Preamble,
     files::{self, Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local},
     rules::edition::Behaviour,
     states::stamps::{ContentIds, HashCache, Stamp},
@@ -77,8 +76,8 @@ struct Sources {
 /// The folders that are being filled.
 struct Installation<'a> {
     home: &'a Path,
-    /// The edition of the version that starts.
-    edition: u8,
+    /// The behaviour of the version that starts.
+    behaviour: Behaviour,
     holes: Holes,
     spare: Spare,
     created: BTreeMap<Name, Attributes>,
@@ -154,7 +153,7 @@ impl Installation<'_> {
 
     /// Adds an entry of the version, if there is a vacancy for it.
     fn add(&mut self, name: &Name, from: &Path, metadata: &Metadata) -> io::Result<()> {
-        if is_local_name(path_of(name), self.edition) {
+        if is_local_name(path_of(name), self.behaviour) {
             return self.add_local(name, from, metadata);
         }
         let Some(to) = self.vacancy(name) else { return Ok(()) };
@@ -168,11 +167,8 @@ impl Installation<'_> {
     fn finish(self, switch_time: Option<SystemTime>) -> io::Result<()> {
         let mut ids = ContentIds::new(self.home);
         for (name, attributes) in self.created.iter().rev() {
-            let metadata = attributes.apply(
-                &self.home.join(path_of(name)),
-                switch_time,
-                Behaviour::of_edition(self.edition),
-            )?;
+            let metadata =
+                attributes.apply(&self.home.join(path_of(name)), switch_time, self.behaviour)?;
             if let Some(id) = attributes.content {
                 ids.insert(&metadata, id);
             }
@@ -187,22 +183,22 @@ impl FolderIndex {
     pub(crate) fn install(
         &self,
         kept: &Path,
-        (new_files, edition): (&Path, u8),
+        (new_files, behaviour): (&Path, Behaviour),
         home: &Path,
         time: Option<SystemTime>,
     ) -> io::Result<()> {
         let times = fs::read(kept.join(TIMES_FILE))?;
-        let shipped = list(new_files, ROOTS[0], edition)?;
+        let shipped = list(new_files, ROOTS[0], behaviour)?;
         if times.len() != self.entries.len() * FileTime::BYTES {
             return Err(io::Error::other("the times of the kept files do not match their index"));
         }
         // The index decides which of these belong to the state, by the rules of its writer.
-        let listed = list_roots(kept, Preamble::NEWEST.edition)?;
+        let listed = list_roots(kept, Behaviour::NEWEST)?;
         let sparse = listed.values().map(|(_, file)| hole_bytes(file)).fold(0, u64::saturating_add);
-        let holes = Holes::decide(edition, sparse, home);
+        let holes = Holes::decide(behaviour, sparse, home);
         let spare = Spare::of(home)?;
         let mut installation =
-            Installation { home, edition, holes, spare, created: BTreeMap::new() };
+            Installation { home, behaviour, holes, spare, created: BTreeMap::new() };
         let mut sources = Sources {
             kept: listed,
             shipped,
@@ -243,14 +239,14 @@ pub(crate) fn normalise(
     home: &Path,
     new_files: Option<&Path>,
     time: Option<SystemTime>,
-    edition: u8,
+    behaviour: Behaviour,
 ) -> io::Result<()> {
-    let found = list_roots(home, edition)?.into_iter();
+    let found = list_roots(home, behaviour)?.into_iter();
     let created = found.map(|(name, it)| (name, Attributes::of_shipped(&it.1))).collect();
     let mut installation =
-        Installation { home, edition, holes: Holes::Fill, spare: Spare::default(), created };
+        Installation { home, behaviour, holes: Holes::Fill, spare: Spare::default(), created };
     let shipped =
-        new_files.map(|files| list(files, ROOTS[0], edition)).transpose()?.unwrap_or_default();
+        new_files.map(|files| list(files, ROOTS[0], behaviour)).transpose()?.unwrap_or_default();
     for (name, (from, metadata)) in shipped {
         installation.add(&name, &from, &metadata)?;
     }

@@ -6,8 +6,8 @@
 
 use super::{Listing, Name, list_roots};
 use crate::program::{
-    Preamble,
     files::{self, Holes, copy_entry_with, mirror},
+    rules::edition::Behaviour,
     states::stamps::{ContentIds, Stamp},
 };
 use quorate_system::files::short;
@@ -33,7 +33,7 @@ impl Spare {
     pub(super) fn of(home: &Path) -> io::Result<Self> {
         let work = files::work(home).metadata()?;
         Ok(Self {
-            entries: list_roots(&files::spare(home), Preamble::NEWEST.edition).unwrap_or_default(),
+            entries: list_roots(&files::spare(home), Behaviour::NEWEST).unwrap_or_default(),
             ids: Some(ContentIds::of(&files::spare(home))),
             owner: (work.uid(), work.gid()),
         })

@@ -105,16 +105,15 @@ impl Instance {
             }
         };
         self.times.begin_request(Duration::from_secs(now_s));
-        let seen = list_roots(&self.fixture.plan.home, Preamble::NEWEST.edition)
-            .unwrap()
-            .into_iter()
-            .map(|(name, (path, it))| {
+        let seen = list_roots(&self.fixture.plan.home, Behaviour::NEWEST).unwrap().into_iter().map(
+            |(name, (path, it))| {
                 let stat = (it.mode(), it.nlink(), it.mtime(), it.mtime_nsec());
                 format!(
                     "{:?}",
                     (path_of(&name), stat, fs::read(&path).ok(), fs::read_link(&path).ok())
                 )
-            });
+            },
+        );
         seen.chain([format!("{result:?}")]).collect()
     }
 }

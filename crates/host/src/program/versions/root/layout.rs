@@ -2,7 +2,7 @@
 //! finds the files that its version had.
 
 use super::RootId;
-use crate::program::{ImageRules, Preamble, rules::edition::Behaviour};
+use crate::program::{ImageRules, Preamble};
 use quorate_proof::sha256;
 use quorate_types::Digest;
 
@@ -55,7 +55,7 @@ impl Preamble {
 
     /// Returns the version's root, in the layout that the version needs.
     pub(crate) fn unpacked_root(&self) -> Option<UnpackedRoot> {
-        let layout = if !Behaviour::of(self).has_users {
+        let layout = if !self.behaviour().has_users {
             Layout::Old
         } else if self.image.as_ref().is_some_and(ImageRules::has_agreed_user) {
             Layout::WithAgreedUser
