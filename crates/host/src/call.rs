@@ -8,3 +8,4 @@ mod in_flight;
 pub(super) mod instance;
 mod timed;
 pub(super) mod urls;
+pub(crate) mod version_rules;

@@ -52,7 +52,7 @@ mod script;
 mod stage;
 mod survey;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod unsaved;
 mod values;
 mod verdict;

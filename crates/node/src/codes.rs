@@ -353,20 +353,22 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          times that, every instance would have been restored. Make the request faster, raise the \
          timeout, or name it in `read_routes` if it changes nothing.";
     "program-old-edition":
-        "This version of the program has an edition before 4. Checkpoints can then keep a save that \
-         was cut short, or the files of a server that has crashed. Before edition 3, they also \
-         lose files named *.pid, and can keep a failed save. Under editions 0 and 1, \
-         instances also finish a GET that timed out, but replays skip it. If it changed anything, \
-         the program may never restart. Under edition 0, Python and Node processes with the same \
-         command also draw the same random values, unless they handle the request themselves. \
-         Upgrade all replicas and sequencers. Then each operator runs `quorate deploy --edition 4` \
-         with the command line and the files. After edition 0, replace the keys and tokens that \
-         such scripts drew.";
+        "This version of the program has an edition before 5. Clients can then compute \
+         Quorate-Seed, responses lose headers that are not ASCII, and no proxy header says that a \
+         client is distant. Before edition 4, checkpoints can keep a save that was cut short, or \
+         the files of a server that has crashed. Before edition 3, they also lose files named \
+         *.pid, and can keep a failed save. Under editions 0 and 1, instances also finish a GET \
+         that timed out, but replays skip it. If it changed anything, the program may never \
+         restart. Under edition 0, Python and Node processes with the same command also draw the \
+         same random values, unless they handle the request themselves. Upgrade all replicas and \
+         sequencers. Then each operator runs `quorate deploy --edition 5` with the running \
+         version's command line, and its files or image. Replace the secrets that came from \
+         Quorate-Seed alone, and after edition 0 those that scripts drew.";
     "program-old-folder-rules":
         "This version of the program lacks folder preservation. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \
          links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
-         --edition 4` with the command line and the files.";
+         --edition 5` with the command line and the files.";
     "program-server-crashed":
         "A process of the program that listened on a socket has ended with an error or a fault, and \
          the program went on. What that server held only in memory is lost at the next checkpoint. \
@@ -549,6 +551,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The service set a response header whose value is not ASCII, and no proof can bind that. \
          With Set-Cookie, Location, Content-Type, ETag, Cache-Control or a configured header, \
          clients get 502 although the service has handled the request. Other headers are dropped. \
+         From edition 5 on, a program's headers are encoded instead, except Set-Cookie. \
          Percent-encode the value; in Content-Disposition, use `filename*=UTF-8''..`.";
     "instance-not-serving":
         "This member's instance of the service has not executed the whole log, because it is \

@@ -11,14 +11,15 @@
 use super::{
     coding::{CodingRules, ContentCoding},
     connection::{Connection, Request as Message},
-    git,
+    foreign_text, git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
     timed::Transport,
+    version_rules::VersionRules,
 };
 use crate::{
     LaterEpochs, json,
     listener::{Listener, listeners_at},
-    program::{Pace, Program, Timeline, rules::preamble::ResponseRules},
+    program::{Pace, Program, Timeline},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
@@ -34,6 +35,10 @@ use tracing::warn;
 
 /// A status that no exchange can hold, so the replica replaces the response with its own error.
 const UNCOVERABLE: u16 = 0;
+
+/// The address that proxy headers give every client. A gateway could forge the true one. This one
+/// is retired, so it belongs to nobody, and no library takes it for a private one.
+const DISTANT_CLIENT: &str = "192.88.99.1";
 
 /// How many times the call timeout a replayed request may take. No client waits for it, and all
 /// instances on a machine may replay at the same time.
@@ -144,7 +149,7 @@ pub struct ServiceInstance {
     timers: Option<(Timeline, Pace)>,
     transport: Option<Transport>,
     overdue: OverdueRequests,
-    version: ResponseRules,
+    version: VersionRules,
     last_refusal: String,
 }
 
@@ -161,7 +166,7 @@ impl ServiceInstance {
             timers: None,
             transport: None,
             overdue: OverdueRequests::default(),
-            version: ResponseRules::default(),
+            version: VersionRules::default(),
             last_refusal: String::new(),
         }
     }
@@ -176,14 +181,14 @@ impl ServiceInstance {
             timers: None,
             transport: None,
             overdue: OverdueRequests::default(),
-            version: program.response_rules(),
+            version: program.version_rules(),
             last_refusal: String::new(),
         }
     }
 
     /// Tells the program behind this client that a call follows, and adopts its version's rules.
     pub async fn announce(&mut self, program: &mut Program, call: &Call) {
-        self.version = program.response_rules();
+        self.version = program.version_rules();
         program.set_call_timeout(self.rules.call_timeout).await;
         self.timers = program.timers_of_call(self.rules.call_timeout * REPLAY_TIMEOUT_FACTOR);
         program.begin_request(call.time, call.seed).await;
@@ -259,7 +264,7 @@ impl ServiceInstance {
     }
 
     fn codings(&self) -> CodingRules {
-        let ignores_unknown = self.version.ignores_unknown_codings;
+        let ignores_unknown = self.version.behaviour.ignores_unknown_codings;
         CodingRules { chain: self.rules.chain, ignores_unknown }
     }
 
@@ -407,10 +412,13 @@ impl ServiceInstance {
                 push_headers(&mut response, |name| is_kept(name) && passes(name), &head.headers);
             }
         }
+        if self.version.behaviour.encodes_headers {
+            foreign_text::encode_headers(&mut response);
+        }
         if canonicalize && let Some(canonical) = json::canonical_json(&response.body) {
             response.body = canonical;
         }
-        super::foreign_text::log_header_warnings(&response);
+        foreign_text::log_header_warnings(&response);
         response
     }
 
@@ -427,10 +435,19 @@ impl ServiceInstance {
             .header(header::ACCEPT_ENCODING, "identity")
             .header("quorate-index", call.index.0)
             .header("quorate-time", call.time.0)
-            .header("quorate-seed", call.seed.to_string());
+            .header("quorate-seed", self.version.shown_seed(call.seed).to_string());
+        let mut forwarded = Vec::from_iter(url.as_ref().map(PublicUrl::forwarded));
+        if self.version.behaviour.has_distant_clients {
+            forwarded.insert(0, format!("for={DISTANT_CLIENT}"));
+            builder = builder
+                .header("x-forwarded-for", DISTANT_CLIENT)
+                .header("x-real-ip", DISTANT_CLIENT);
+        }
+        if !forwarded.is_empty() {
+            builder = builder.header(header::FORWARDED, forwarded.join(";"));
+        }
         if let Some(url) = &url {
             builder = builder
-                .header(header::FORWARDED, url.forwarded())
                 .header("x-forwarded-host", url.authority.as_str())
                 .header("x-forwarded-port", url.port())
                 .header("x-forwarded-proto", url.scheme());
@@ -459,7 +476,7 @@ fn push_headers(response: &mut Response, is_kept: impl Fn(&str) -> bool, headers
     response.fields.extend(passing.map(|(name, value)| (name.to_string(), header_text(value))));
 }
 
-/// Decodes a header value as Latin-1. No exchange covers a value outside ASCII in any case.
+/// Decodes a header value as Latin-1, so that each character stands for one byte.
 fn header_text(value: &HeaderValue) -> String {
     let text: String = value.as_bytes().iter().copied().map(char::from).collect();
     text.trim_matches([' ', '\t']).to_owned()

@@ -19,19 +19,18 @@ const NOT_SAVED: &str = "program-not-saved";
 const CLEAN_STOP_FILE: &str = "stopped-cleanly";
 
 const OLD_RULES: &str = "program-old-folder-rules";
-const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files and reset file \
-    times; upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
+const OLD_RULES_REASON: &str =
+    "checkpoints and deployments revive deleted files and reset file times";
 
 const OLD_EDITION: &str = "program-old-edition";
-const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
-    random values; upgrade all members, and then run \
-    `quorate deploy --edition 4 --run .. --files ..`";
-const EDITION_1_REASON: &str = "one GET that times out can keep the program from ever restarting; \
-    upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
-const EDITION_2_REASON: &str = "checkpoints lose files named *.pid, and can keep a failed save; \
-    upgrade all members, and then run `quorate deploy --edition 4 --run .. --files ..`";
-const EDITION_3_REASON: &str = "checkpoints can keep a save that was cut short; upgrade all \
-    members, and then deploy the running version with `--edition 4`";
+/// The worst fault of each older edition.
+const OLD_EDITION_REASONS: [&str; super::rules::edition::NEWEST as usize] = [
+    "Python and Node scripts that the program starts can repeat their random values",
+    "one GET that times out can keep the program from ever restarting",
+    "checkpoints lose files named *.pid, and can keep a failed save",
+    "checkpoints can keep a save that was cut short",
+    "clients can compute Quorate-Seed, and responses lose headers that are not ASCII",
+];
 
 /// Logs a warning if a version that starts has outdated rules.
 pub(crate) fn warn_of_old_rules(versions: &ProgramVersions, version: &Digest) {
@@ -107,15 +106,14 @@ pub fn status(
 
 /// Returns a warning for each fix that these rules lack.
 fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
-    let folder = (!rules.folder).then(|| warning(OLD_RULES, OLD_RULES_REASON));
-    let edition = match rules.edition {
-        0 => Some(warning(OLD_EDITION, OLD_EDITION_REASON)),
-        1 => Some(warning(OLD_EDITION, EDITION_1_REASON)),
-        2 => Some(warning(OLD_EDITION, EDITION_2_REASON)),
-        3 => Some(warning(OLD_EDITION, EDITION_3_REASON)),
-        _ => None,
-    };
-    folder.into_iter().chain(edition)
+    let folder = (!rules.folder).then_some((OLD_RULES, OLD_RULES_REASON));
+    let edition = OLD_EDITION_REASONS.get(usize::from(rules.edition));
+    let newest = Preamble::NEWEST.edition;
+    let remedy = format!(
+        "upgrade all members, and then deploy the running version with `--edition {newest}`"
+    );
+    let faults = folder.into_iter().chain(edition.map(|reason| (OLD_EDITION, *reason)));
+    faults.map(move |(code, reason)| warning(code, &format!("{reason}; {remedy}")))
 }
 
 fn warning(code: &str, reason: &str) -> ProgramWarning {

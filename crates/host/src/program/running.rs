@@ -21,14 +21,16 @@ use super::{
     messages::GuardMessage,
     plan::readiness,
     port::{ExposedPorts, ProgramPorts},
-    rules::preamble::ResponseRules,
     sandbox::{guard::ProcessRole, stop::Stopped},
     versions::{
         ProgramVersions,
         image::{changes::Overlay, further::remove_others},
     },
 };
-use crate::agreed::{self, AgreedValues};
+use crate::{
+    agreed::{self, AgreedValues},
+    call::version_rules::VersionRules,
+};
 use further::{FurtherImages, is_listening};
 use part::{Part, PreparedPart, RunningPart};
 use quorate_client::Endpoint;
@@ -140,7 +142,7 @@ struct RunningProgram {
     is_reading: bool,
     /// Whether the tracer was last told that the program replays nothing.
     is_live: bool,
-    response_rules: ResponseRules,
+    version_rules: VersionRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
     /// `None` without the mechanism `settle`, and if a timeline has it.
@@ -191,8 +193,9 @@ impl Program {
 
     async fn launch_parts(&mut self, parts: Vec<Part>) -> Result<u16, ProgramError> {
         let rules = self.plan.rules();
-        let response_rules =
-            ResponseRules::of(&rules).map_err(|reason| self.plan.start_error(&reason))?;
+        let secret = self.plan.agreed.as_ref().map(AgreedValues::secret).transpose()?;
+        let version_rules =
+            VersionRules::of(&rules, secret).map_err(|reason| self.plan.start_error(&reason))?;
         let exposed = ExposedPorts::claim(parts.iter().flat_map(|part| part.exposed.clone()));
         let exposed = exposed.map_err(|error| self.plan.start_error(&error))?;
         // All folders are checked before any process runs.
@@ -218,7 +221,7 @@ impl Program {
             relay,
             is_reading: false,
             is_live: false,
-            response_rules,
+            version_rules,
             file_times,
             settler,
         });
@@ -362,8 +365,8 @@ impl Program {
         }
     }
 
-    pub(crate) fn response_rules(&self) -> ResponseRules {
-        self.running.as_ref().map(|running| running.response_rules.clone()).unwrap_or_default()
+    pub(crate) fn version_rules(&self) -> VersionRules {
+        self.running.as_ref().map(|running| running.version_rules.clone()).unwrap_or_default()
     }
 
     pub(crate) fn plan(&self) -> &ProgramPlan {

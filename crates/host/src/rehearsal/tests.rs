@@ -10,7 +10,7 @@ use super::probes::LoggedCalls;
 use proptest::test_runner::{Config, RngSeed};
 use quorate_types::{Exchange, Index, Request, Response, Salt};
 
-pub(super) fn seeded() -> Config {
+pub(crate) fn seeded() -> Config {
     Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() }
 }
 

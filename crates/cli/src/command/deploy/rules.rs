@@ -17,6 +17,9 @@ const FROM_EDITION_3: &str = "warning: from edition 3 on, a checkpoint or deploy
 const FROM_EDITION_4: &str = "warning: from edition 4 on, only the first process gets the stop \
     signal, and the crash of a server ends the program. An edition cannot be lowered, so make a \
     backup, and run `quorate doctor determinism` first";
+const FROM_EDITION_5: &str = "warning: from edition 5 on, X-Forwarded-For names one distant address \
+    for all clients. All members must be upgraded before a quorum accepts this, and an edition \
+    cannot be lowered";
 const IMAGES_FROM_EDITION_4: &str = "warning: from edition 4 on, an image runs as its own user, \
     unless you pass --user 1000. It no longer gets TZ=UTC, LANG=C.UTF-8 and TMPDIR=/quorate/tmp, \
     unless --env-file has them. If /tmp is a volume, temporary files then enter the state";
@@ -163,9 +166,8 @@ fn check(
 }
 
 fn notes_on_raising(from: u8, to: u8, has_image: bool) -> String {
-    let notes =
-        [AFTER_EDITION_0, FROM_EDITION_2, FROM_EDITION_3, FROM_EDITION_4].into_iter().zip(1..);
-    let notes = notes.chain(has_image.then_some((IMAGES_FROM_EDITION_4, 4)));
+    let notes = [AFTER_EDITION_0, FROM_EDITION_2, FROM_EDITION_3, FROM_EDITION_4, FROM_EDITION_5];
+    let notes = notes.into_iter().zip(1..).chain(has_image.then_some((IMAGES_FROM_EDITION_4, 4)));
     let passed = notes.filter(|(_, edition)| from < *edition && *edition <= to);
     Vec::from_iter(passed.map(|(note, _)| note)).join("\n")
 }
@@ -179,6 +181,7 @@ mod tests {
         assert_eq!(notes_on_raising(0, 2, false), [AFTER_EDITION_0, FROM_EDITION_2].join("\n"));
         assert_eq!(notes_on_raising(2, 3, true), FROM_EDITION_3);
         assert_eq!(notes_on_raising(3, 4, false), FROM_EDITION_4);
+        assert_eq!(notes_on_raising(4, 5, true), FROM_EDITION_5);
         assert!(notes_on_raising(3, 4, true).ends_with(IMAGES_FROM_EDITION_4));
     }
 

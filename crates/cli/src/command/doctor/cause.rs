@@ -86,9 +86,9 @@ impl Cause {
                  it with --replace-text, --replace-json or --volatile-field"
             }
             Self::Random => {
-                "likely cause: a random value. Fix: derive ids from the request's Quorate-Index \
-                 or Quorate-Seed, which clients may know; derive tokens from Quorate-Seed and a \
-                 secret that all instances share"
+                "likely cause: a random value. Fix: derive ids from the request's Quorate-Index, \
+                 and tokens from Quorate-Seed; a service by URL must mix in a secret that all \
+                 instances share"
             }
             Self::Rounding => {
                 "likely cause: floating-point rounding. Fix: use integers, or add floats in a \

@@ -252,3 +252,46 @@ fn an_older_chain_replays_an_ambiguous_path_as_it_was_executed() {
     let older = CallRules { hardening: Hardening::None, ..rules() };
     assert!(older.is_reserved("/reset") && !older.is_reserved("//x/reset"));
 }
+
+/// Returns the request that a program gets, and what clients get of its `Location`.
+async fn exchange_in(edition: u8, secret: Option<u8>) -> (String, Response) {
+    let reply = "HTTP/1.1 303 See Other\r\nlocation: /caf\u{e9}\r\ncontent-length: 0\r\n\r\n";
+    let fake = FakeInstance::start(move |_, _| Behaviour::Reply(reply.into())).await;
+    let mut instance = instance_of(&fake, rules_v2());
+    let rules = crate::program::Preamble { edition, ..crate::program::Preamble::NEWEST };
+    let secret =
+        secret.map(|byte| crate::agreed::ProgramSecret { secret: [byte; 32], hash_seed: 0 });
+    instance.version = VersionRules::of(&rules, secret).unwrap();
+    let response = instance.call(&call("GET", "/", "")).await.unwrap();
+    (fake.received.lock().unwrap().requests[0].clone(), response)
+}
+
+#[tokio::test]
+async fn from_edition_5_on_clients_are_distant_and_foreign_headers_are_encoded() {
+    let (request, response) = exchange_in(5, None).await;
+    for line in [
+        "x-forwarded-for: 192.88.99.1",
+        "x-real-ip: 192.88.99.1",
+        "forwarded: for=192.88.99.1;host=\"shop.example:8443\";proto=https",
+    ] {
+        assert!(request.contains(&format!("\r\n{line}\r\n")), "{request}");
+    }
+    assert_eq!(response.fields[0].1, "/caf%C3%A9");
+    let (request, response) = exchange_in(4, None).await;
+    assert!(!request.contains("192.88.99.1") && !response.fields[0].1.is_ascii());
+}
+
+#[tokio::test]
+async fn from_edition_5_on_the_seed_depends_on_the_secret() {
+    let seed = async |edition, secret| {
+        let (request, _response) = exchange_in(edition, secret).await;
+        request.split_once("quorate-seed: ").unwrap().1[..64].to_owned()
+    };
+    let public = "ab".repeat(32);
+    assert_eq!([seed(4, Some(1)).await, seed(5, None).await], [&*public; 2]);
+    assert_eq!(
+        seed(5, Some(1)).await,
+        "bf6ea4cd797097a9b90d30b5aa430a5d94763e52ace6c9dbeac4f391a323a2e4"
+    );
+    assert_ne!(seed(5, Some(1)).await, seed(5, Some(2)).await);
+}

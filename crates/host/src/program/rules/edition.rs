@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 /// The edition of new chains.
-pub(crate) const NEWEST: u8 = 4;
+pub(crate) const NEWEST: u8 = 5;
 
 /// What decides on a version's behaviour.
 #[derive(Clone, Copy, Debug, Default)]
@@ -167,6 +167,13 @@ table! {
     is_process_one: Images(4),
     /// Whether its state records which volumes were filled.
     records_volumes: Images(4),
+
+    /// Whether a response header that is not ASCII is percent-encoded.
+    encodes_headers: Edition(5),
+    /// Whether `Quorate-Seed` depends on the common secret, so that no client can compute it.
+    hides_seed: Edition(5),
+    /// Whether proxy headers give every client an address that is neither local nor private.
+    has_distant_clients: Edition(5),
 }
 
 impl Behaviour {

@@ -18,13 +18,13 @@ use super::{
     mechanism::AGREED_PORT,
 };
 use crate::{
-    BodyRule, BodyRules,
+    BodyRule,
     program::{ImageRules, Mechanism},
     text::parse_digest,
 };
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 use thiserror::Error;
 
 const NAME: &str = "quorate-agree/";
@@ -369,25 +369,6 @@ impl Preamble {
             true => line.to_owned(),
             false => format!("{START}{}\n{line}", serde_json::to_string(self).unwrap_or_default()),
         }
-    }
-}
-
-/// What a version of the program removes from its responses.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ResponseRules {
-    pub(crate) body: BodyRules,
-    pub(crate) volatile: Arc<BTreeSet<String>>,
-    pub(crate) ignores_unknown_codings: bool,
-}
-
-impl ResponseRules {
-    pub(crate) fn of(rules: &Preamble) -> Result<Self, String> {
-        let body = BodyRules::new(rules.replace.as_deref().unwrap_or_default())?;
-        Ok(Self {
-            body,
-            volatile: Arc::new(rules.volatile.clone().unwrap_or_default()),
-            ignores_unknown_codings: rules.behaviour().ignores_unknown_codings,
-        })
     }
 }
 
