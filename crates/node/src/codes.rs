@@ -339,10 +339,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "program-writes-outside-volumes":
         "Only an image's volumes are kept, and requests have changed files elsewhere. A rehearsal \
          then stops each switch that would lose them, unless they are a cache. If they are \
-         data, export it through the service, deploy the image with --volume /PATH --discard PATH, \
-         and import it again. A volume keeps its files when the image changes, so it should hold \
-         no code. The operations listener and the log name the folder. /tmp, /run, logs and \
-         folders named `cache` or `sessions` cause no warning.";
+         data, deploy the image with --edition 5 --volume /PATH, which keeps them. With layer 2, \
+         export them first, and import them again. A volume keeps its files when the image \
+         changes, so it should hold no code. The operations listener and the log name the folder. \
+         /tmp, /run, logs and folders named `cache` or `sessions` cause no warning.";
     "program-env-file":
         "The file of --env-file cannot be used, and the message names the line. Each line is \
          NAME=VALUE, which may follow `export`. Quotes around a value are removed, and ` #` begins \

@@ -176,8 +176,8 @@ fn writes_outside(folder: Option<&str>) -> String {
     let place = folder.map_or("a folder that the log names".to_owned(), |path| format!("{path:?}"));
     format!(
         "requests write to {place}, outside the image's volumes, and a checkpoint or a deployment \
-         would discard that; if it is data, deploy the image with --volume, although that \
-         deployment still discards these files"
+         would discard that; if it is data, deploy the image with --volume, which keeps \
+         these files from edition 5 on, except with layer 2"
     )
 }
 

@@ -233,11 +233,16 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         let mut running = self.running.take().ok_or_else(not_running)?;
         let baseline = running.baseline.take();
         running.stop_after_saving(self.old).await?;
-        let changed = match baseline.zip(self.folders.as_ref()) {
+        let mut changed = match baseline.zip(self.folders.as_ref()) {
             Some((baseline, folders)) => folders.changed_since(&baseline).map_err(doubt)?,
             None => ChangedFiles::default(),
         };
-        self.files.keep().map_err(doubt)?;
+        for folder in self.files.keep(&self.new).map_err(doubt)? {
+            let is_of_image = |file: &OutsideFile| file.image.trim_end_matches('=') == folder.image;
+            changed
+                .outside
+                .retain(|file| !(is_of_image(file) && file.path.starts_with(&folder.path)));
+        }
         Ok(changed)
     }
 

@@ -120,10 +120,8 @@ impl Fault {
     /// Says how to keep the data, unless it takes a program that saves it.
     #[must_use]
     pub fn remedy(&self) -> Option<String> {
-        let options = |(image, folder): &(String, String)| {
-            let names = [format!("{image}/{folder}"), format!("{image}{folder}")];
-            let [volume, discard] = names.map(|name| quote_for_shell(&name));
-            format!("--volume {volume} --discard {discard}")
+        let option = |(image, folder): &(String, String)| {
+            format!(" --volume {}", quote_for_shell(&format!("{image}/{folder}")))
         };
         match &self.sign {
             Sign::Probe => None,
@@ -135,9 +133,10 @@ impl Fault {
                     .to_owned(),
             ),
             Sign::Files(folders) => Some(format!(
-                "Read those files out through the service, deploy with `{}`, and write them back. \
-                 If that is no folder, or has code, let the program write to a volume instead",
-                Vec::from_iter(folders.iter().map(options)).join(" ")
+                "Deploy the running version with `--edition {}{}`, which keeps those files. If that \
+                 is no folder, or has code, let the program write to a volume instead",
+                crate::program::Preamble::NEWEST.edition,
+                String::from_iter(folders.iter().map(option))
             )),
         }
     }

@@ -28,7 +28,7 @@ use quorate_types::Index;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use tracing::{info, warn};
 
@@ -201,7 +201,25 @@ impl OwnProgram {
         self.metrics.switch.begin(self.process.plan().switch_timeout());
         self.schedule.stop_for_switch(&mut self.process, &self.metrics.disk).await?;
         self.has_exited_unused = false;
+        if self.was_called && !self.has_layer2 {
+            self.wait_for_next_version().await?;
+        }
         self.schedule.switch(self.was_called, layer2).await
+    }
+
+    /// Waits for a missing version that the state depends on, or else for the others' state.
+    async fn wait_for_next_version(&self) -> Result<(), StateLoss> {
+        while let Some(version) = self.schedule.awaited_version().await? {
+            let loss = StateLoss::MissingVersion(version);
+            if self.metrics.missing_version() != Some(version) {
+                warn!(reason = %loss, code = loss.code(), "the switch waits for its version");
+            }
+            self.metrics.publish_version(Some(version));
+            self.metrics.publish_problem(&loss, false);
+            self.metrics.publish_missing(Index(self.schedule.scanned().0 - 1));
+            sleep(CHECK_PERIOD).await;
+        }
+        Ok(())
     }
 
     /// Records that the program's files match the log up to its end.

@@ -404,6 +404,17 @@ impl VersionSchedule {
         self.saving.stop(program, version, due.time, (&point, disk)).await
     }
 
+    /// Returns the missing version without which the switch that is due cannot keep its state.
+    pub(crate) async fn awaited_version(&self) -> Result<Option<Digest>, StateLoss> {
+        let Some((due, start)) = self.due.as_ref().zip(self.start.clone()) else { return Ok(None) };
+        let version = due.version;
+        let next = self.scanned;
+        let states = self.states.clone();
+        let is_awaited =
+            run_blocking(move || states.awaits_version(&start, next, &version)).await?;
+        Ok(is_awaited.then_some(version))
+    }
+
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the
     /// program has executed a request.
     pub(crate) async fn switch(

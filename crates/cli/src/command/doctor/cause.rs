@@ -87,8 +87,8 @@ impl Cause {
             }
             Self::Random => {
                 "likely cause: a random value. Fix: derive ids from the request's Quorate-Index, \
-                 and tokens from Quorate-Seed; a service by URL must mix in a secret that all \
-                 instances share"
+                 and tokens from Quorate-Seed; before edition 5 or as a service by URL, mix in a \
+                 secret that all instances share"
             }
             Self::Rounding => {
                 "likely cause: floating-point rounding. Fix: use integers, or add floats in a \

@@ -3,7 +3,7 @@
 use super::Fixture;
 use crate::{
     binary::User,
-    running::{gateway, wait_for},
+    running::{Dev, gateway, wait_for},
 };
 use std::fs;
 
@@ -71,28 +71,64 @@ fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() 
     assert_eq!((&report["re_executed"], &report["first_version"]), (&true.into(), &first));
 }
 
-#[test]
-fn a_file_outside_the_volumes_holds_a_switch_until_it_is_discarded_or_in_a_volume() {
-    let Some((fixture, _dev)) = Fixture::start() else { return };
+/// The counter is outside the volumes, so its first checkpoint is held.
+fn start_with_a_hold() -> Option<(Fixture, Dev)> {
+    let (fixture, dev) = Fixture::start_in(Some(4), super::COUNTER, &[])?;
     if !fixture.has("trace") || !fixture.has("namespaces") {
-        return;
+        return None;
     }
     fixture.user.write("counter.c", include_str!("counter.c"));
     fixture.user.write("start", START);
     fixture.user.shell(SAVE);
-    let url = gateway(&fixture.ready, 0);
-    let deploy = |options: &str| fixture.user.line(&format!("deploy {options} {url}"));
-    deploy("--image 1.tar --volume /other --checkpoint-entries 20 --unchecked").exits(0);
+    let options = "--image 1.tar --volume /other --checkpoint-entries 20 --unchecked";
+    fixture.user.line(&format!("deploy {options} {}", gateway(&fixture.ready, 0))).exits(0);
     (0..20).for_each(|_write| drop(fixture.count(0).exits(0)));
     let reason = fixture.wait_for_hold("requests have changed /srv, outside the volumes");
-    assert!(reason.contains(r#"discard = ["srv"]"#), "{reason}");
+    assert!(reason.contains(r#"discard = ["srv"]"#) && reason.contains(ADVICE), "{reason}");
+    Some((fixture, dev))
+}
 
-    let advice = "--volume /srv --discard srv";
-    let refusal = deploy("--image 2.tar --volume /other").fails(1, "deploy-drops-data").stderr;
-    assert!(refusal.contains(advice), "{refusal}");
-    deploy(&format!("--image 2.tar --volume /other {advice}")).exits(0);
+const ADVICE: &str = "--edition 5 --volume /srv";
+
+#[test]
+fn a_file_outside_the_volumes_holds_a_switch_until_a_new_volume_adopts_it() {
+    let Some((fixture, _dev)) = start_with_a_hold() else { return };
+    let url = gateway(&fixture.ready, 0);
+    let deploy =
+        |options: &str| fixture.user.line(&format!("deploy --image 2.tar {options} {url}"));
+    // Under edition 4, the volume would get the new image's counter.
+    let refusal = deploy("--volume /srv").fails(1, "deploy-drops-data").stderr;
+    assert!(refusal.contains(ADVICE), "{refusal}");
+    deploy(ADVICE).exits(0);
+    assert_eq!(fixture.count(1).exits(0).stdout, "121 in 20");
     let deployed = fixture.checkpoint(0);
     (0..20).for_each(|_write| drop(fixture.count(0).exits(0)));
     wait_for("a checkpoint", || fixture.checkpoint(0) > deployed + 1);
-    assert_eq!(fixture.count(1).exits(0).stdout, "221 in 20");
+    assert_eq!(fixture.count(1).exits(0).stdout, "142 in 20");
+    let own = "--config cluster/r0/quorate.toml cluster/r0/data";
+    let audit =
+        fixture.user.line(&format!("audit --output json --policy cluster/policy.txt {own}"));
+    assert_eq!(audit.exits(0).json()["re_executed"], true);
+}
+
+#[test]
+fn a_member_that_lacks_the_adopting_version_keeps_no_state_without_those_files() {
+    let Some((fixture, _dev)) = start_with_a_hold() else { return };
+    fixture.stop_fetching(3);
+    fixture.wait_until_serving();
+    let deploy = |operator: usize| {
+        let config = format!("--config cluster/r{operator}/quorate.toml");
+        fixture.user.line(&format!("deploy {config} --image 2.tar {ADVICE}")).exits(0)
+    };
+    (0..3).for_each(|operator| drop(deploy(operator)));
+    assert_eq!(fixture.count(0).exits(0).stdout, "121 in 20");
+    wait_for("the others' state", || {
+        let status = fixture.status(3).unwrap_or_default();
+        status["copy"]["code"] == "deploy-missing" && fixture.checkpoint(3) == fixture.checkpoint(0)
+    });
+    deploy(3);
+    fixture.wait_until_serving();
+    assert!(!fixture.status(3).unwrap().to_string().contains("state-replaced"));
+    let count = fixture.data(3).join("program/work/srv/count");
+    assert_eq!(fs::read_to_string(count).unwrap().trim(), "121");
 }

@@ -18,6 +18,7 @@ use super::{
 use crate::program::{
     Author, DumpRules, FilesError, NoticeBoard, Preamble, ProgramPlan,
     files::{self, ROOTS},
+    versions::image::adopted::AdoptedFolder,
 };
 use quorate_types::{Digest, Index, UnixMillis, Wire as _};
 use std::{
@@ -147,23 +148,25 @@ impl ScratchFiles {
     }
 
     /// Keeps the files of the instance, which has started from the last state and has exited.
-    pub(crate) fn keep(&mut self) -> Result<(), FilesError> {
+    /// Returns the folders that the version `new` adopts.
+    pub(crate) fn keep(&mut self, new: &Digest) -> Result<Vec<AdoptedFolder>, FilesError> {
         let home = &self.plan.home;
         let folder = saved_beside(home);
         let to_error = FilesError::at(&folder);
         files::wait_for_previous(home)?;
+        let StartPoint { next, version, time, .. } = self.saved;
+        let time = time.unwrap_or_default();
+        let adopted = self.states.versions().adopt_files(home, [&version, new], time)?;
         remove(&folder)?;
         fs::create_dir(&folder).map_err(&to_error)?;
         for root in ROOTS {
             fs::rename(home.join(root), folder.join(root)).map_err(&to_error)?;
         }
         self.states.write_index(home, &folder, &self.last).map_err(&to_error)?;
-        let StartPoint { next, version, time, .. } = self.saved;
-        let time = time.unwrap_or_default();
         let manifest = Manifest { next, time, version, shipped: Some(version), form: Form::Files };
         fs::write(folder.join("note"), manifest.to_wire()).map_err(&to_error)?;
         self.saved.kept = Some(KeptState::of(folder, &manifest));
-        Ok(())
+        Ok(adopted)
     }
 
     /// Returns the room that the files of a start take.

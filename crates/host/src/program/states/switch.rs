@@ -88,6 +88,10 @@ impl KeptStates {
         let shipped = match &start.kept {
             _ if has_executed => {
                 files::wait_for_previous(home)?;
+                // A layer 2 must go on without a missing version, so it adopts nothing.
+                if layer.is_none() {
+                    self.versions().adopt_files(home, [&start.version, &version], time)?;
+                }
                 self.remove_kept(&folder)?;
                 make_folder(&folder).map_err(&to_error)?;
                 if seeded(StateBug::NoteBeforeFiles) {
@@ -113,6 +117,18 @@ impl KeptStates {
         self.drop_pending_dump()?;
         self.versions().drop_replaced_roots([&start.version, &version]);
         self.remove_older_states()
+    }
+
+    /// Whether a switch after executed requests, without a layer 2, cannot be taken yet. A state
+    /// that lacks the files of a new volume must never exist, because a member might sign it.
+    pub(crate) fn awaits_version(
+        &self,
+        start: &StartPoint,
+        next: Index,
+        version: &Digest,
+    ) -> Result<bool, FilesError> {
+        let is_needed = !self.has_reached(next) && !self.has_discarded(start);
+        Ok(is_needed && self.versions().lacks_next(&start.version, version)?)
     }
 
     /// Returns the folders that a switch has taken from `home`, if it did not get to its `note`.

@@ -12,9 +12,11 @@
 //! | `words` | splits `--run` into words |
 //! | `users` | looks up its user |
 //! | `volumes`, `filled` | place the volumes, fill new ones, and record that |
+//! | `adopted` | builds a new volume from what the program had written there |
 //! | `outside` | notices data outside the volumes |
 //! | `changes` | lists the files there |
 
+pub(crate) mod adopted;
 mod asked;
 pub(crate) mod changes;
 mod filled;

@@ -3,6 +3,7 @@
 //! Caches, logs and other files that nobody expects to last are left out.
 
 use crate::program::files::{self, has_pid_name, hash_entry, is_cache};
+use quorate_system::files::short;
 use quorate_types::Digest;
 use rustix::fs::lgetxattr;
 use std::{
@@ -148,8 +149,7 @@ impl Overlay {
     /// Whether a folder of the image was deleted and created again. New folders have the attribute
     /// too.
     fn is_emptied(&self, path: &Path) -> bool {
-        let folder = files::changes(&self.home).join(path);
-        lgetxattr(folder, "user.overlay.opaque", &mut [0_u8; 1][..]).is_ok()
+        is_opaque(&files::changes(&self.home).join(path))
             && self.root.join(path).symlink_metadata().is_ok()
     }
 
@@ -189,6 +189,12 @@ impl Overlay {
         };
         folder.ancestors().take_while(is_unused).last().unwrap_or(folder)
     }
+}
+
+/// Whether a folder of an overlay hides the image's files at its path.
+pub(super) fn is_opaque(folder: &Path) -> bool {
+    let read = |folder: &Path| lgetxattr(folder, "user.overlay.opaque", &mut [0_u8; 1][..]);
+    short(folder).is_ok_and(|folder| read(&folder).is_ok())
 }
 
 fn is_ignored(path: &Path, file: &Metadata) -> bool {

@@ -77,6 +77,12 @@ impl Volume {
         Ok(Self { name, target, inner: Vec::new() })
     }
 
+    /// Gives it those of these volumes that lie inside it.
+    pub(super) fn around(self, names: &[&Path]) -> Self {
+        let inner = names.iter().filter(|name| name.starts_with(&self.name));
+        Self { inner: inner.map(PathBuf::from).collect(), ..self }
+    }
+
     /// Creates its folder and those of the inner volumes, with the files of the image at `root`.
     /// Folders that exist stay as they are, and those that were `filled` before get no files.
     pub(super) fn fill(
@@ -122,7 +128,7 @@ impl Volume {
     }
 
     /// Whether a folder holds nothing but the way to inner volumes.
-    fn only_leads_inside(&self, work: &Path, folder: &Path) -> io::Result<bool> {
+    pub(super) fn only_leads_inside(&self, work: &Path, folder: &Path) -> io::Result<bool> {
         if !self.inner.iter().any(|inner| inner.starts_with(folder)) {
             return Ok(false);
         }
