@@ -252,6 +252,67 @@ mod tests {
         assert!(refusal.to_string().ends_with("pass it with --env-file"), "{refusal}");
     }
 
+    /// Each has the first version's preamble, and those of the requests that follow.
+    const SEQUENCES: [&[&str]; 12] = [
+        &["", "", r#"{"folder":true}"#, ""],
+        &[r#"{"folder":true}"#, r#"{"folder":true,"edition":1,"mechanisms":["trace"]}"#, ""],
+        &[FIRST, r#"{"folder":true,"mechanisms":[]}"#, "", r#"{"folder":true,"edition":2}"#],
+        &[FIRST, r#"{"folder":true,"own_ports":[81,80]}"#, "", r#"{"folder":true,"own_ports":[]}"#],
+        &[FIRST, r#"{"folder":true,"own_ports":[80]}"#, r#"{"mechanisms":["namespaces"]}"#],
+        &[FIRST, r#"{"replace":[{"route":"/*","json":"/a","with":"0"}]}"#, "", r#"{"replace":[]}"#],
+        &[FIRST, r#"{"checkpoint_entries":0,"volatile":["x-a"]}"#, "", r#"{"volatile":[]}"#],
+        &[FIRST, r#"{"root":"A","env_file":"B"}"#, "", r#"{"root":"none","env_file":"none"}"#],
+        &[FIRST, r#"{"edition":4,"mechanisms":["trace","timers"]}"#, r#"{"again":true}"#],
+        &[
+            r#"{"folder":true,"contained":true,"edition":2,"checkpoint_entries":50,"again":false}"#,
+            r#"{"folder":true,"edition":4}"#,
+        ],
+        &[
+            FIRST,
+            r#"{"edition":4,"root":"A","image":{"port":80,"volumes":["none"],"user":"33"}}"#,
+            r#"{"root":"B","image":{"volumes":["/a"]}}"#,
+            r#"{"root":"B","image":{"volumes":["/b"],"user":"none"}}"#,
+            r#"{"root":"none"}"#,
+        ],
+        &[
+            FIRST,
+            r#"{"edition":4,"root":"A","image":{"volumes":[]},"with":[{"name":"db","id":"B",
+                "volumes":["/d"],"run":["x"]}],"dump":{"scripts":{"":"A","db":"B"},"entries":99}}"#,
+            r#"{"root":"A","image":{"volumes":[]},"with":[{"name":"db","id":"","run":[]}]}"#,
+            r#"{"root":"A","image":{"volumes":[]},"with":[{"name":"db","id":"none"}]}"#,
+            r#"{"root":"A","image":{"volumes":[]},"dump":{"scripts":{"":"none"}}}"#,
+        ],
+    ];
+    const FIRST: &str =
+        r#"{"folder":true,"contained":true,"edition":3,"mechanisms":["trace","namespaces"]}"#;
+
+    /// A stored line is part of a version's hash, which members of different releases must share.
+    #[test]
+    fn deployments_get_the_same_lines_as_in_the_previous_release() {
+        let command = |json: &&str| {
+            let hash = |digit: &str| format!("\"{}\"", digit.repeat(64));
+            let json = json.replace("\"A\"", &hash("a")).replace("\"B\"", &hash("b"));
+            match json.replace([' ', '\n'], "").as_str() {
+                "" => "run".to_owned(),
+                json => format!("quorate-agree/1 || exit # {json}\nrun"),
+            }
+        };
+        let hashes = SEQUENCES.map(|sequence| {
+            let mut all = vec![Preamble::of(&command(&sequence[0]))];
+            for request in sequence[1..].iter().map(command) {
+                let (asked, _line) = Preamble::split(&request).unwrap();
+                all.push(Preamble::inherit(asked, &all).unwrap());
+            }
+            let lines = String::from_iter(all.iter().map(|rules| rules.join("run")));
+            quorate_proof::sha256(lines.as_bytes()).to_string()[..8].to_owned()
+        });
+        assert_eq!(
+            hashes.join(" "),
+            "52f273fb d812aeef 2a632879 60fb1094 f2f92353 b203a600 f2ac14c7 2a62df13 40e1db59 \
+             7870c680 d9bc4e5d 116b8062"
+        );
+    }
+
     #[test]
     fn a_deployment_inherits_what_it_does_not_name() {
         const NEW: &str = "folder contained edition-3 trace namespaces";

@@ -59,7 +59,7 @@ impl Stopped {
     }
 
     fn files(&self, folder: &str) -> Vec<String> {
-        let names = files::list_files(&self.work(folder)).unwrap();
+        let names = BTreeSet::from_iter(files::list_files(&self.work(folder)).unwrap());
         let describe = |name: &PathBuf| {
             let text = fs::read_to_string(self.work(folder).join(name)).unwrap_or_default();
             format!("{}={}", name.display(), text.trim())
