@@ -15,7 +15,7 @@ use quorate_crypto::CommonSecret;
 use quorate_host::{
     CallRules, LaterEpoch, LaterEpochs, REPLAY_TIMEOUT_FACTOR, ReplayProgram,
     agreed::AgreedValues,
-    program::{Author, Mechanism, Preamble, ProgramPlan, Readiness, Saving},
+    program::{Author, Mechanism, Profile, ProgramPlan, Readiness, Saving},
 };
 use quorate_node::{ProgramWaits, ReplaySettings, backup::versions_in};
 use quorate_proof::PolicyChain;
@@ -135,8 +135,8 @@ impl Outsider<'_> {
         let wait = bounded(waits.start_wait_ms.unwrap_or(0), Duration::ZERO);
         let timeout = bounded(waits.save_timeout_ms.unwrap_or(0), WAIT_MIN);
         ProgramPlan {
-            notices: listener.notice_board(Preamble::of(&command).has(Mechanism::Trace)),
-            command,
+            notices: listener.notice_board(Profile::of(&command).has(Mechanism::Trace)),
+            command: command.into(),
             number: 0,
             files: None,
             root: None,

@@ -4,7 +4,7 @@
 use crate::{Console, Failure, files};
 use quorate_gateway::ProgramRules;
 use quorate_host::program::{
-    Preamble,
+    Profile,
     versions::{ProgramVersions, VersionHashes},
 };
 use quorate_types::{Digest, Index};
@@ -99,18 +99,18 @@ pub(crate) fn with_backup(
 
 /// Names the first part in which two versions with these stored command lines differ.
 fn differing_part(own: &str, stored: &str) -> String {
-    let root = Preamble::of(stored).root;
+    let root = Profile::of(stored).root;
     if own == stored {
         return "Only the files differ".to_owned();
     }
-    if Preamble::of(own).env_file != Preamble::of(stored).env_file {
+    if Profile::of(own).env_file != Profile::of(stored).env_file {
         return "It has another --env-file".to_owned();
     }
-    if Preamble::of(own).root == root {
+    if Profile::of(own).root == root {
         return "The line differs".to_owned();
     }
     match root {
-        Some(id) if Preamble::of(stored).image.is_some() => format!("It has the image sha256:{id}"),
+        Some(id) if Profile::of(stored).image.is_some() => format!("It has the image sha256:{id}"),
         Some(hash) => format!("It has another root, whose archive has the SHA-256 {hash}"),
         None => "It has no root".to_owned(),
     }
@@ -177,7 +177,7 @@ mod tests {
         let (home, hash) = (tempfile::tempdir().unwrap(), "ab".repeat(32));
         let store = ProgramVersions::beside(&home.path().join("program"));
         store.add("run", None).unwrap();
-        let rooted = Preamble { root: Some(hash.clone()), ..Preamble::default() }.join("run");
+        let rooted = Profile { root: Some(hash.clone()), ..Profile::default() }.join("run");
         for (own, part) in [("run", "files differ"), ("walk", "line differs"), (&rooted, "no root")]
         {
             let found = with_backup(Digest::ZERO, own, &store, &[]);

@@ -31,7 +31,7 @@ pub(crate) fn first_version(
     };
     // A member that has joined without the version takes what it needs from the backup.
     let Some(run) = table.run.clone() else { return Ok(Some(own)) };
-    let rules = plan.rules();
+    let rules = plan.rules().clone();
     let root_option = if rules.image.is_some() { "--image" } else { "--root" };
     let parts =
         [(root_option, &plan.root), ("--files", &plan.files), ("--env-file", &plan.env_file)];
@@ -78,7 +78,7 @@ pub(crate) fn first_version(
 
 fn read_further(plan: &ProgramPlan) -> Result<Vec<FurtherSpec>, Failure> {
     let mut specs = Vec::new();
-    for rules in plan.rules().with {
+    for rules in plan.rules().with.clone() {
         if let Some(path) = plan.further.images.get(&rules.name) {
             let image = Image::read(path).map_err(setup::refusal)?;
             // A recovery compares this with the chain's.
@@ -97,7 +97,7 @@ fn read_scripts(plan: &ProgramPlan) -> Result<BTreeMap<String, DumpScript>, Fail
         let script = own.iter().find(|script| script.hash() == hash).cloned();
         Some((name, script.or_else(|| DumpScript::built_in_with(&hash))?))
     };
-    Ok(plan.rules().dump.unwrap_or_default().scripts.into_iter().filter_map(find).collect())
+    Ok(plan.rules().dump.clone().unwrap_or_default().scripts.into_iter().filter_map(find).collect())
 }
 
 /// Returns and names the files with a program's common secrets.

@@ -21,7 +21,7 @@ use quorate_config::{
     AnswerRules, ConfigFile, InitError, InstanceTable, create_service, init::ProgramSpec,
     is_external,
 };
-use quorate_host::program::{EnvFile, FurtherImage, Preamble, Readiness, RootArchive};
+use quorate_host::program::{Change, EnvFile, FurtherImage, Profile, Readiness, RootArchive};
 use quorate_protocol::EngineKind;
 use std::{
     path::{Path, PathBuf},
@@ -218,7 +218,7 @@ impl ProgramArguments {
         table: &InstanceTable,
     ) -> Result<Vec<(&'static str, bool)>, Failure> {
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
-        let first = Preamble::of_names(&table.agree).unwrap_or_default();
+        let first = Profile::of_names(&table.agree).unwrap_or_default();
         let (line, root) = self.line_and_root()?;
         let has_other_root = root.map(|root| root.id) != first.root_id();
         let env_file = self.variables()?.map(|file| file.hash());
@@ -287,7 +287,8 @@ impl ProgramArguments {
             (in_place.is_none(), self.checkpoint_entries.filter(|entries| *entries > 0));
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
-        let asked = self.agreement.asked()?;
+        let change = self.agreement.asked()?;
+        let asked = change.named();
         let spec = ProgramSpec {
             run: line.unwrap_or_default(),
             files,
@@ -300,14 +301,14 @@ impl ProgramArguments {
             dump_entries: self.dumps.entries(),
             checkpoint_entries,
             readiness,
-            mechanisms: asked.mechanisms,
+            mechanisms: (change.mechanisms != Change::Keep).then_some(asked.mechanisms),
             edition: self.agreement.edition,
-            replace: asked.replace.unwrap_or_default(),
+            replace: asked.replace,
             start_timeout_ms: self.start_time.map(|it| it * 1_000),
             call_timeout_ms: self.call_timeout,
             read_routes: self.read_route.clone(),
             has_outbox: false,
-            own_ports: asked.own_ports.unwrap_or_default(),
+            own_ports: asked.own_ports,
         };
         check_apart(spec.root.as_ref(), spec.files.as_deref())?;
         agreement::check_rules(&spec).and(Ok(Some(spec)))

@@ -36,7 +36,7 @@ use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
 use quorate_host::program::{
     DumpRules, DumpScript, EnvFile, FilesError, FurtherImage, Image, ImageRules, Mechanism,
-    Preamble, Readiness, RootArchive, copy_portably,
+    Profile, Readiness, RootArchive, copy_portably,
 };
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
@@ -161,11 +161,11 @@ impl FurtherSpec {
 impl ProgramSpec {
     /// Returns the rules of the program's first version.
     #[must_use]
-    pub fn rules(&self) -> Preamble {
+    pub fn rules(&self) -> Profile {
         let defaults =
             Mechanism::DEFAULT.into_iter().chain(self.has_outbox.then_some(Mechanism::Offline));
         let mechanisms = self.mechanisms.clone().unwrap_or_else(|| defaults.collect());
-        let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
+        let edition = self.edition.unwrap_or(Profile::NEWEST.edition);
         let root = self.root.as_ref().map(|root| root.id.hash().to_string());
         let env_file = self.env_file.as_ref().map(|file| file.hash().to_string());
         let image = self.image.as_ref().map(|spec| spec.rules.clone());
@@ -174,9 +174,9 @@ impl ProgramSpec {
         let asked = DumpRules { scripts: hashes.collect(), entries: self.dump_entries };
         let dump = DumpRules::inherit(Some(asked), None);
         let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
-        Preamble { edition, root, image, env_file, with, dump, ..Preamble::NEWEST }
+        let own_ports = self.own_ports.clone();
+        Profile { edition, root, image, env_file, with, dump, own_ports, ..Profile::NEWEST }
             .with(mechanisms, self.replace.clone())
-            .with_own_ports(self.own_ports.clone())
     }
 
     /// Whether this is a version. Otherwise it has only the timeouts of a new member, which will

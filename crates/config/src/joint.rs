@@ -41,7 +41,7 @@ use crate::{
 };
 use public_sequencer::PublicSequencer;
 use quorate_crypto::KeyError;
-use quorate_host::program::Preamble;
+use quorate_host::program::Profile;
 use quorate_proof::sha256;
 use quorate_system::clock::since_epoch;
 use quorate_types::{Chain, Digest, ReplicaId};
@@ -261,9 +261,9 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
 
 /// Returns the rules that the options name. The default edition is the newest in the member files,
 /// so that members get the same chain, whichever release they run.
-fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Preamble {
+fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Profile {
     let newest = replicas.iter().filter_map(|member| member.edition).max();
-    Preamble { edition: program.edition.or(newest).unwrap_or_default(), ..program.rules() }
+    Profile { edition: program.edition.or(newest).unwrap_or_default(), ..program.rules() }
 }
 
 /// Returns what the members agree on about their groups.

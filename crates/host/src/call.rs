@@ -8,4 +8,3 @@ mod in_flight;
 pub(super) mod instance;
 mod timed;
 pub(super) mod urls;
-pub(crate) mod version_rules;

@@ -56,19 +56,34 @@ pub use descendants::parent_of;
 pub use error::{ProgramError, ScriptFailure};
 pub use files::{FilesError, check_implied_folder, remove_written};
 pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard};
-pub use plan::exceptions::{Allowance, Author, SandboxExceptions};
-pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};
-pub use port::Port;
-pub use rules::preamble::{Preamble, PreambleError};
-pub use rules::{
-    dumps::DumpRules, further::FurtherImage, mechanism::Mechanism, volumes::ImageRules,
+pub use plan::{
+    FurtherInputs, ProgramPlan, Saving, SecretFolders,
+    exceptions::{Allowance, Author, SandboxExceptions},
+    readiness::Readiness,
 };
-pub(crate) use running::{Pace, Timeline};
+pub use port::Port;
+pub use rules::{
+    change::{Change, ProfileChange},
+    dumps::DumpRules,
+    further::FurtherImage,
+    mechanism::Mechanism,
+    preamble::{ProfileError, ProgramCommand},
+    profile::Profile,
+    volumes::ImageRules,
+};
+pub(crate) use running::{Pace, Timeline, VersionRules};
 pub use running::{Program, SETTLE_FACTOR, output::ProgramOutput};
-pub use sandbox::guard::{GUARD_COMMAND, guarded_command, run_program};
-pub use sandbox::{KernelFeatures, POSTGRES_SOCKETS, port_range};
+pub use sandbox::{
+    KernelFeatures, POSTGRES_SOCKETS,
+    guard::{GUARD_COMMAND, guarded_command, run_program},
+    port_range,
+};
 pub use system::SystemChanges;
 pub(crate) use versions::image::changes::{Content, Listing, Overlay};
-pub use versions::image::further::{FURTHER_FOLDER, check_ports};
-pub use versions::root::{Image, ImageConfig, RootArchive, RootId};
-pub use versions::{env_file::EnvFile, linked::copy_portably, scripts::DumpScript};
+pub use versions::{
+    env_file::EnvFile,
+    image::further::{FURTHER_FOLDER, check_ports},
+    linked::copy_portably,
+    root::{Image, ImageConfig, RootArchive, RootId},
+    scripts::DumpScript,
+};

@@ -20,7 +20,9 @@ use proposal::{Proposal, is_deployed};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
-use quorate_host::program::{EnvFile, Preamble, parse_digest, quote_for_shell};
+use quorate_host::program::{
+    Change, EnvFile, Profile, ProfileChange, parse_digest, quote_for_shell,
+};
 use quorate_types::Digest;
 use rollout::Rollout;
 use serde_json::json;
@@ -206,10 +208,8 @@ impl Deploy {
         let keys = target.keys.as_ref().map(|(keys, _origin)| keys.as_path());
         let (request, _handed) = self.request(variables, keys)?;
         let authorities = self.target.cacert.authorities();
-        let asked =
-            Preamble { again: self.again.is_some().then_some(true), ..Preamble::of(&request.run) };
         let lacks_version =
-            rules::check_replicas(&target.operations, &authorities, &asked, console).await?;
+            rules::check_replicas(&target.operations, &authorities, &request, console).await?;
         rules::warn_of_lost_files(&target.operations, &request, console).await;
         if let Some((image, rules)) = self.image.asked()? {
             if rules.port.is_none() {
@@ -299,22 +299,19 @@ impl Deploy {
     }
 
     /// Returns the rules that the options name, apart from the version's inputs.
-    fn asked_rules(&self) -> Result<Preamble, Failure> {
+    fn asked_rules(&self) -> Result<ProfileChange, Failure> {
         self.agreement.check_edition()?;
         let mut asked = self.agreement.asked()?;
         if self.replace_nothing {
-            asked = Preamble { folder: true, replace: Some(Vec::new()), ..asked };
+            asked.replace = Change::Remove;
         }
-        if !self.volatile_field.is_empty() {
-            let names = self.volatile_field.iter().filter(|name| !name.is_empty());
-            let volatile = Some(names.map(|name| name.to_ascii_lowercase()).collect());
-            asked = Preamble { folder: true, volatile, ..asked };
-        }
-        if let checkpoint_entries @ Some(_) = self.checkpoint_entries {
-            let alone = Preamble { checkpoint_entries, ..Preamble::default() };
-            alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
-            asked = Preamble { folder: true, checkpoint_entries, ..asked };
-        }
+        let names = self.volatile_field.iter().filter(|name| !name.is_empty());
+        let names = names.map(|name| name.to_ascii_lowercase()).collect();
+        asked.volatile = Change::of_option(!self.volatile_field.is_empty(), names);
+        asked.checkpoint_entries = self.checkpoint_entries;
+        let alone = Profile { checkpoint_entries: self.checkpoint_entries, ..Profile::default() };
+        alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
+        asked.folder |= asked != ProfileChange::default();
         Ok(asked)
     }
 
@@ -332,20 +329,18 @@ impl Deploy {
             line = image.line(self.run.as_deref()).map_err(crate::setup::refusal)?;
             (archive, asked.image) = (Some(image.archive.clone()), Some(rules));
         }
-        let name =
-            |hash: Option<Digest>| hash.map_or(Preamble::NONE.into(), |hash| hash.to_string());
+        let set = |hash: Option<Digest>| {
+            hash.map_or(Change::Remove, |hash| Change::Set(hash.to_string()))
+        };
         if self.root.is_some() || self.image.is_given() {
-            asked.root = Some(name(archive.as_ref().map(|archive| archive.id.hash())));
+            asked.root = set(archive.as_ref().map(|archive| archive.id.hash()));
         }
         if self.env_file.is_some() {
-            asked.env_file = Some(name(variables.map(EnvFile::hash)));
+            asked.env_file = set(variables.map(EnvFile::hash));
         }
         let further = self.image.further()?;
         asked.with.clone_from(&further.rules);
         asked.dump = self.dumps.asked()?;
-        if let Some(edition) = asked.edition_min() {
-            asked = Preamble { folder: true, edition: asked.edition.max(edition), ..asked };
-        }
         let implies_files = keys.is_none() && self.again.is_none() && !self.image.is_given();
         let default_files = implies_files.then_some(Path::new("."));
         let files = crate::setup::program_folder(self.files.as_deref(), default_files)?;
@@ -359,7 +354,7 @@ impl Deploy {
                 .map(|(name, image)| (name.clone(), image.archive.path.clone()))
                 .collect(),
             scripts: scripts.map(|script| script.text().to_owned()).collect(),
-            run: asked.join(&line),
+            run: asked.with_needed_edition().join(&line),
             again: self.again.as_deref().map(parse_again).transpose()?,
             files,
             root: archive.map(|archive| archive.path),

@@ -117,7 +117,7 @@ impl Init {
         self.program.warn_without_files(console);
         self.program.warn_without_checkpoints(console);
         // The replicas may run on other machines, so this is no error.
-        let mechanisms = plan.program.and_then(|it| it.rules().mechanisms).unwrap_or_default();
+        let mechanisms = plan.program.map(|it| it.rules().mechanisms).unwrap_or_default();
         for error in mechanisms.iter().filter_map(|it| it.check().err()) {
             console.warning(error.code(), &error.to_string());
         }

@@ -11,7 +11,7 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_config::{ConfigError, joint::late::LateMember};
 use quorate_gateway::Status;
-use quorate_host::program::Preamble;
+use quorate_host::program::Profile;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
 use serde_json::json;
 use std::{
@@ -126,12 +126,9 @@ impl Join {
         if let Some(warning) = deadline_warning(config.file().log.erase_after_days, theirs) {
             console.warning("erase-deadline-differs", &warning);
         }
-        let rules = Preamble::of_names(&config.file().instance.agree).unwrap_or_default();
-        for error in rules
-            .mechanisms
-            .iter()
-            .flatten()
-            .filter_map(|mechanism| mechanism.check_for(&rules).err())
+        let rules = Profile::of_names(&config.file().instance.agree).unwrap_or_default();
+        for error in
+            rules.mechanisms.iter().filter_map(|mechanism| mechanism.check_for(&rules).err())
         {
             console.warning(error.code(), &error.to_string());
         }

@@ -7,7 +7,7 @@ use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
     program::{
-        NoticeBoard, POSTGRES_SOCKETS, Preamble, Program, ProgramError, ProgramPlan,
+        NoticeBoard, POSTGRES_SOCKETS, Profile, Program, ProgramError, ProgramPlan,
         SandboxExceptions, SecretFolders,
     },
 };
@@ -83,10 +83,10 @@ impl TierInstance {
         plan.exceptions
             .open
             .push(std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?);
-        let loader_prefix = line.strip_suffix(&plan.command).unwrap_or_default().to_owned();
+        let loader_prefix = line.strip_suffix(&*plan.command).unwrap_or_default().to_owned();
         let command =
-            Preamble { edition: spec.edition.unwrap_or(1), ..Preamble::default() }.join(&line);
-        let plan = Box::new(ProgramPlan { command, ..plan });
+            Profile { edition: spec.edition.unwrap_or(1), ..Profile::default() }.join(&line);
+        let plan = Box::new(ProgramPlan { command: command.into(), ..plan });
         Ok(Self::Single { plan, loader_prefix, is_silent: Arc::default() })
     }
 
@@ -181,7 +181,7 @@ pub(super) fn plan(
         ("DATABASE_URL", url),
     ];
     Ok(ProgramPlan {
-        command: spec.run.replace("{database}", url),
+        command: spec.run.replace("{database}", url).into(),
         number,
         files: spec.files.clone(),
         root: None,

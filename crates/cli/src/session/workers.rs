@@ -10,7 +10,7 @@ use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
-    program::{Mechanism, NoticeBoard, Preamble, Program, ProgramError, ProgramPlan},
+    program::{Mechanism, NoticeBoard, Profile, Program, ProgramError, ProgramPlan},
 };
 use quorate_session::workers::{Worker, WorkerPool};
 use quorate_system::Restart;
@@ -32,7 +32,7 @@ pub(crate) struct Workers {
     timeout: Duration,
 }
 
-fn check_rules(rules: &Preamble) -> Result<(), &'static str> {
+fn check_rules(rules: &Profile) -> Result<(), &'static str> {
     if !rules.has(Mechanism::Trace) {
         return Err("--workers needs `trace` in --agree");
     }
@@ -63,7 +63,10 @@ impl Workers {
             tokio::spawn(relay.naming(named).run());
             let plan =
                 plan(spec, &url, home.join(format!("w{number}")), agreed.clone(), blocked.clone())?;
-            plans.push((ProgramPlan { command: spec.rules().join(&plan.command), ..plan }, name));
+            plans.push((
+                ProgramPlan { command: spec.rules().join(&plan.command).into(), ..plan },
+                name,
+            ));
         }
         let bound =
             TcpListener::bind("127.0.0.1:0").await.and_then(|it| Ok((it.local_addr()?, it)));
@@ -199,7 +202,7 @@ mod tests {
     #[test]
     fn workers_need_the_tracer_and_have_no_timers() {
         let check = |all: &[Mechanism]| {
-            check_rules(&Preamble::NEWEST.with(all.iter().copied().collect(), Vec::new()))
+            check_rules(&Profile::NEWEST.with(all.iter().copied().collect(), Vec::new()))
         };
         assert_eq!(check(&[Mechanism::Trace]), Ok(()));
         assert!(check(&[]).unwrap_err().contains("`trace`"));

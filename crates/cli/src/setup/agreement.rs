@@ -4,7 +4,7 @@ use crate::{Console, Failure};
 use quorate_config::{InstanceTable, init::ProgramSpec};
 use quorate_host::{
     BodyRule, BodyRules,
-    program::{Mechanism, Preamble, ProgramError},
+    program::{Change, Mechanism, Profile, ProfileChange, ProgramError},
 };
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub(crate) struct AgreementArguments {
     /// The edition of the rules under which the program runs. A deployment can only raise it
     /// [default: the newest, or 1 with --session; `deploy` keeps the running version's]
     #[arg(long, value_name = "N", requires = "program")]
-    #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Preamble::NEWEST.edition)))]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Profile::NEWEST.edition)))]
     pub(crate) edition: Option<u8>,
     /// A loopback port of a server that the program starts, such as its database. Connections to it
     /// never reach a server of the machine. It may be repeated; 0 names none [default: none;
@@ -55,9 +55,9 @@ impl AgreementArguments {
     /// Refuses an edition that only stored versions may still have.
     pub(crate) fn check_edition(&self) -> Result<(), Failure> {
         match self.edition {
-            Some(edition) if edition < Preamble::OFFERED_EDITION_MIN => {
+            Some(edition) if edition < Profile::OFFERED_EDITION_MIN => {
                 let message = format!("edition {edition} is no longer offered");
-                let newest = Preamble::NEWEST.edition;
+                let newest = Profile::NEWEST.edition;
                 Err(Failure::usage("program-options", message)
                     .hint(format!("omit --edition, or pass --edition {newest}")))
             }
@@ -65,8 +65,8 @@ impl AgreementArguments {
         }
     }
 
-    /// Returns the rules that the options name. The others are `None`.
-    pub(crate) fn asked(&self) -> Result<Preamble, Failure> {
+    /// Returns what the options change.
+    pub(crate) fn asked(&self) -> Result<ProfileChange, Failure> {
         let named: BTreeSet<_> =
             self.agree.iter().filter_map(|it| Mechanism::from_name(it)).collect();
         let has_none = self.agree.iter().any(|it| it.eq_ignore_ascii_case("none"));
@@ -87,17 +87,13 @@ impl AgreementArguments {
         let rules: Vec<_> = rules.collect();
         BodyRules::new(&rules).map_err(|reason| Failure::usage("program-options", reason))?;
         let own_ports = self.own_port.iter().copied().filter(|it| *it != 0).collect();
-        let own_ports = Some(own_ports).filter(|_| !self.own_port.is_empty());
-        Ok(Preamble {
-            folder: !self.agree.is_empty()
-                || self.has_body_rules()
-                || self.edition.is_some()
-                || own_ports.is_some(),
+        Ok(ProfileChange {
+            folder: self.given().iter().any(|(_option, is_given)| *is_given),
             edition: self.edition.unwrap_or_default(),
-            mechanisms: (has_none || !named.is_empty()).then(|| Mechanism::complete(named)),
-            replace: self.has_body_rules().then_some(rules),
-            own_ports,
-            ..Preamble::default()
+            mechanisms: Change::of_option(!self.agree.is_empty(), Mechanism::complete(named)),
+            replace: Change::of_option(self.has_body_rules(), rules),
+            own_ports: Change::of_option(!self.own_port.is_empty(), own_ports),
+            ..ProfileChange::default()
         })
     }
 
@@ -116,14 +112,13 @@ impl AgreementArguments {
         &self,
         table: &InstanceTable,
     ) -> Result<[(&'static str, bool); 4], Failure> {
-        let (asked, stored) = (self.asked()?, Preamble::of_names(&table.agree).unwrap_or_default());
-        let (mechanisms, ports) =
-            (stored.mechanisms.unwrap_or_default(), stored.own_ports.unwrap_or_default());
+        let asked = self.asked()?.named();
+        let stored = Profile::of_names(&table.agree).unwrap_or_default();
         Ok([
-            ("--agree", asked.mechanisms.is_some_and(|asked| asked != mechanisms)),
+            ("--agree", !self.agree.is_empty() && asked.mechanisms != stored.mechanisms),
             ("--edition", self.edition.is_some_and(|asked| asked != stored.edition)),
-            ("--own-port", asked.own_ports.is_some_and(|asked| asked != ports)),
-            (BODY_RULES, asked.replace.is_some_and(|asked| asked != table.replace)),
+            ("--own-port", !self.own_port.is_empty() && asked.own_ports != stored.own_ports),
+            (BODY_RULES, self.has_body_rules() && asked.replace != table.replace),
         ])
     }
 }
@@ -133,7 +128,7 @@ pub(crate) fn drop_missing_mechanisms(
     spec: &mut ProgramSpec,
     console: &Console,
 ) -> Result<(), Failure> {
-    let wanted = spec.rules().mechanisms.unwrap_or_default();
+    let wanted = spec.rules().mechanisms;
     let is_default = spec.mechanisms.is_none();
     for mechanism in &wanted {
         match mechanism.check_for(&spec.rules()) {

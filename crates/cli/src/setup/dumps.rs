@@ -2,7 +2,7 @@
 
 use super::refusal;
 use crate::Failure;
-use quorate_host::program::{DumpRules, DumpScript, FilesError, Preamble};
+use quorate_host::program::{DumpRules, DumpScript, FilesError, Profile, ProfileChange};
 use std::{collections::BTreeMap, path::Path, sync::OnceLock};
 
 /// A script for each named image, or `None` for `none`.
@@ -35,7 +35,7 @@ pub(super) fn split_name(text: &str) -> (String, &str) {
 fn read_scripts(values: &[String]) -> Result<AskedScripts, FilesError> {
     let mut scripts = AskedScripts::new();
     for (name, value) in values.iter().map(|value| split_name(value)) {
-        let is_none = value.eq_ignore_ascii_case(Preamble::NONE);
+        let is_none = value.eq_ignore_ascii_case(ProfileChange::NONE);
         let script = if is_none { None } else { Some(DumpScript::named(Path::new(value))?) };
         if scripts.insert(name, script).is_some() {
             return Err(FilesError::Options("--dump names two scripts for one image".to_owned()));
@@ -66,7 +66,7 @@ impl DumpArguments {
     /// Returns the rules that a deployment asks for.
     pub(crate) fn asked(&self) -> Result<Option<DumpRules>, Failure> {
         let name_of = |script: Option<DumpScript>| {
-            script.map_or(Preamble::NONE.to_owned(), |script| script.hash().to_string())
+            script.map_or(ProfileChange::NONE.to_owned(), |script| script.hash().to_string())
         };
         let scripts = self.asked_scripts()?.into_iter();
         let scripts = scripts.map(|(name, script)| (name, name_of(script))).collect();
@@ -74,7 +74,7 @@ impl DumpArguments {
     }
 
     /// Whether the options differ from the rules of a cluster's first version.
-    pub(super) fn differ_from(&self, first: &Preamble) -> Result<bool, Failure> {
+    pub(super) fn differ_from(&self, first: &Profile) -> Result<bool, Failure> {
         Ok(DumpRules::inherit(self.asked()?, first.dump.clone()) != first.dump)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::dumps::split_name;
 use quorate_config::init::FurtherSpec;
-use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules, Preamble};
+use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules, ProfileChange};
 use std::{collections::BTreeMap, path::Path};
 
 /// What `--with`, `--with-run` and `--volume NAME=` ask for.
@@ -41,8 +41,8 @@ impl AskedImages {
             if !rules.id.is_empty() {
                 return Err(FilesError::Options(format!("--with names {name:?} twice")));
             }
-            if path.eq_ignore_ascii_case(Preamble::NONE) {
-                rules.id = Preamble::NONE.to_owned();
+            if path.eq_ignore_ascii_case(ProfileChange::NONE) {
+                rules.id = ProfileChange::NONE.to_owned();
                 continue;
             }
             let image = Image::read(Path::new(path))?;

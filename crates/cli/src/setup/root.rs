@@ -4,14 +4,14 @@ use super::refusal;
 use crate::{Console, Failure};
 use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
 use quorate_host::program::{
-    EnvFile, FilesError, Image, ImageRules, Preamble, RootArchive, check_ports,
+    EnvFile, FilesError, Image, ImageRules, ProfileChange, RootArchive, check_ports,
     versions::check_files_of_image,
 };
 use std::path::Path;
 
 /// Whether a value is anything but `none`.
 pub(super) fn names_file(path: &Path) -> bool {
-    !path.as_os_str().eq_ignore_ascii_case(Preamble::NONE)
+    !path.as_os_str().eq_ignore_ascii_case(ProfileChange::NONE)
 }
 
 /// Checks and hashes the archive that `--root` names, if any.

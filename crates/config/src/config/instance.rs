@@ -8,7 +8,7 @@ use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
     program::{
-        Allowance, FurtherImage, FurtherInputs, KernelFeatures, Preamble, ProgramPlan, Readiness,
+        Allowance, FurtherImage, FurtherInputs, KernelFeatures, Profile, ProgramPlan, Readiness,
         SandboxExceptions, Saving, SecretFolders,
     },
 };
@@ -230,7 +230,7 @@ impl InstanceTable {
 
     /// Returns the first version's further images.
     pub fn further_images(&self) -> Vec<FurtherImage> {
-        let mut images = Preamble::of_names(&self.agree).unwrap_or_default().with;
+        let mut images = Profile::of_names(&self.agree).unwrap_or_default().with;
         for image in &mut images {
             image.run = self.with_run.get(&image.name).cloned();
         }
@@ -382,7 +382,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     if !file.layer2.is_empty() {
         rules.check_layer2().map_err(|reason| invalid("copy.agree", "..", reason))?;
     }
-    let mechanisms = rules.mechanisms.clone().unwrap_or_default();
+    let mechanisms = rules.mechanisms.clone();
     let command = rules.with(mechanisms, table.replace.clone()).join(&command);
     let has_restore_settings = table.restore != RestoreMode::Fence
         || !table.reset_command.is_empty()
@@ -408,7 +408,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let secret_folders = secret_folders(keys, data.clone(), &siblings);
     closed.extend(siblings);
     Ok(ProgramPlan {
-        command,
+        command: command.into(),
         number: file.number().saturating_add(file.groups.as_ref().map_or(0, |it| it.offset)),
         files: table.files.as_ref().map(|files| folder.join(files)),
         root: table.root.as_ref().map(|root| folder.join(root)),
@@ -460,12 +460,12 @@ fn is_no_name(segment: &str) -> bool {
 }
 
 /// Returns the rules of the first version, apart from its body rules, which it only checks.
-fn first_rules(table: &InstanceTable) -> Result<Preamble, ConfigError> {
-    let rules = Preamble::of_names(&table.agree);
+fn first_rules(table: &InstanceTable) -> Result<Profile, ConfigError> {
+    let rules = Profile::of_names(&table.agree);
     let rules = rules.map_err(|_| {
         invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
     })?;
-    let rules = Preamble { with: table.further_images(), ..rules };
+    let rules = Profile { with: table.further_images(), ..rules };
     let mut names = table.with.keys().chain(table.with_run.keys());
     if let Some(name) = names.find(|name| !rules.further_names().contains(name)) {
         let reason = "the first version has no such image; use `quorate deploy --with`";

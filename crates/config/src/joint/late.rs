@@ -25,7 +25,7 @@ use crate::{
     sequencer::SequencerConfig,
 };
 use quorate_gateway::HIDDEN_VARIABLES;
-use quorate_host::program::{DumpScript, Preamble, RootId};
+use quorate_host::program::{DumpScript, Profile, RootId};
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
 use quorate_types::Digest;
@@ -342,8 +342,8 @@ impl LateMember {
             settings.get("copy.call_timeout_ms").and_then(|it| it.clone().try_into().ok());
         // The gateway's timeout depends on these.
         let names = settings.get("copy.agree").and_then(|names| names.clone().try_into().ok());
-        let rules = names.and_then(|names: Vec<String>| Preamble::of_names(&names).ok());
-        let mechanisms = rules.and_then(|rules| rules.mechanisms);
+        let rules = names.and_then(|names: Vec<String>| Profile::of_names(&names).ok());
+        let mechanisms = rules.map(|rules| rules.mechanisms).filter(|names| !names.is_empty());
         let complete = |spec| ProgramSpec { call_timeout_ms, mechanisms, ..spec };
         Ok(ClusterPlan {
             dir: self.dir.clone(),
@@ -390,12 +390,12 @@ fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile
     settings::difference(&file, settings).map_or(Ok(file), |it| Err(mismatch(it)))
 }
 
-fn first_rules(file: &ConfigFile) -> Preamble {
-    Preamble::of_names(&file.instance.agree).unwrap_or_default()
+fn first_rules(file: &ConfigFile) -> Profile {
+    Profile::of_names(&file.instance.agree).unwrap_or_default()
 }
 
 /// Checks that a new member has exactly the root and the variables of the first version.
-fn check_inputs(first: &Preamble, given: &Preamble) -> Result<(), ConfigError> {
+fn check_inputs(first: &Profile, given: &Profile) -> Result<(), ConfigError> {
     let root = first.root_id().or(given.root_id()).map_or("--root", RootId::option);
     let inputs =
         [(root, &first.root, &given.root), ("--env-file", &first.env_file, &given.env_file)];
@@ -451,7 +451,7 @@ mod input_tests {
     #[test]
     fn a_new_member_needs_exactly_the_root_and_the_variables_of_the_first_version() {
         let names = ["folder", "root-a", "root-b", "env-file-a", "env-file-b"];
-        let all = names.map(|name| Preamble::of_names(&[name.to_owned()]).unwrap());
+        let all = names.map(|name| Profile::of_names(&[name.to_owned()]).unwrap());
         for first in &all {
             for given in &all {
                 assert_eq!(check_inputs(first, given).is_ok(), first == given);

@@ -8,7 +8,7 @@ use crate::{
     member::{MemberFile, aggregate::EndorsedKey, parse_members},
     secrets::Secrets,
 };
-use quorate_host::program::Preamble;
+use quorate_host::program::Profile;
 use quorate_proof::GroupId;
 use serde::{Deserialize, Serialize};
 use std::{path::Path, time::Duration};
@@ -64,7 +64,7 @@ impl PublicMember {
             made_ms,
             request_rules: Some(REQUEST_RULES),
             hardening: Some(HARDENING),
-            edition: Some(Preamble::NEWEST.edition),
+            edition: Some(Profile::NEWEST.edition),
             counter_identity: None,
             port,
             address,
@@ -93,7 +93,7 @@ impl PublicMember {
     pub(super) fn can_found_chain(&self) -> bool {
         self.request_rules == Some(REQUEST_RULES)
             && self.hardening == Some(HARDENING)
-            && self.edition >= Some(Preamble::OFFERED_EDITION_MIN)
+            && self.edition >= Some(Profile::OFFERED_EDITION_MIN)
     }
 
     /// Returns the verified aggregate key, for a chain that has such keys.

@@ -14,12 +14,11 @@ use super::{
     foreign_text, git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
     timed::Transport,
-    version_rules::VersionRules,
 };
 use crate::{
     LaterEpochs, json,
     listener::{Listener, listeners_at},
-    program::{Pace, Program, Timeline},
+    program::{Pace, Program, Timeline, VersionRules},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};

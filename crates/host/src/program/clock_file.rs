@@ -5,7 +5,7 @@
 //! replica never reads it, and the tracer takes nothing from it but that program's time.
 
 use super::{
-    Preamble,
+    Profile,
     messages::{GuardMessage, TracedProgram},
     request_starts::{LEASE, RequestStart, RequestStarts},
     timer_file::{LoggedTime, OpenedTimerFile, nanoseconds, path_of},
@@ -54,7 +54,7 @@ pub(super) struct ClockFile {
 }
 
 impl ClockFile {
-    pub(super) fn create(rules: &Preamble) -> io::Result<Self> {
+    pub(super) fn create(rules: &Profile) -> io::Result<Self> {
         let file =
             File::from(memfd_create("clock", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
         file.write_all_at(IMAGE, 0)?;

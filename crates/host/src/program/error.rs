@@ -1,6 +1,6 @@
 //! The reasons why a program does not run.
 
-use super::{FilesError, Mechanism, rules::preamble::AGREED_DESCRIPTORS};
+use super::{FilesError, Mechanism, rules::profile::AGREED_DESCRIPTORS};
 use crate::agreed::AgreedError;
 use std::time::Duration;
 use thiserror::Error;

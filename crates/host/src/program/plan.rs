@@ -4,7 +4,7 @@ pub(super) mod exceptions;
 pub(super) mod readiness;
 
 use super::{
-    DumpRules, Mechanism, NoticeBoard, Preamble,
+    DumpRules, Mechanism, NoticeBoard, Profile, ProgramCommand,
     files::file_times::{DatingRules, FileTimes},
     rules::{edition::Behaviour, mechanism::AGREED_HOME},
 };
@@ -22,9 +22,9 @@ use tracing::info;
 /// Which program to run, and how.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ProgramPlan {
-    /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced. It may begin with
-    /// a [`Preamble`].
-    pub command: String,
+    /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced. It has the
+    /// version's [`Profile`].
+    pub command: ProgramCommand,
     /// The value of `{i}`.
     pub number: u16,
     /// The folder of which the program gets a working copy. Without it, the folder starts empty.
@@ -79,8 +79,8 @@ impl ProgramPlan {
 
     /// Returns the rules under which the program runs.
     #[must_use]
-    pub fn rules(&self) -> Preamble {
-        Preamble::of(&self.command)
+    pub fn rules(&self) -> &Profile {
+        self.command.profile()
     }
 
     /// Returns the path at which the program sees its private folder.
@@ -90,7 +90,7 @@ impl ProgramPlan {
 
     /// Returns the command line as the operator wrote it.
     pub(crate) fn line(&self) -> &str {
-        Preamble::split(&self.command).map_or(&self.command, |it| it.1)
+        self.command.line()
     }
 
     /// Whether the configuration names the first version. A member that has joined without it has

@@ -4,7 +4,7 @@
 //! port to another replica on this machine, and both would call the same instance. So a replica
 //! also binds the abstract Unix socket `@quorate-port-NUMBER`, which only one process can hold.
 
-use super::{Mechanism, Preamble};
+use super::{Mechanism, Profile};
 use std::{
     collections::BTreeMap,
     io::{self, ErrorKind},
@@ -81,8 +81,8 @@ pub(super) struct ProgramPorts {
 }
 
 impl ProgramPorts {
-    pub(super) fn claim(rules: &Preamble, is_worker: bool) -> io::Result<Self> {
-        let named = rules.own_ports.iter().flatten().count();
+    pub(super) fn claim(rules: &Profile, is_worker: bool) -> io::Result<Self> {
+        let named = rules.own_ports.len();
         let count = match (rules.has(Mechanism::Trace) && rules.behaviour().agrees_ports, is_worker)
         {
             (false, _) => 0,

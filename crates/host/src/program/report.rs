@@ -1,7 +1,7 @@
 //! Tells operators under which rules a version runs, and what its checkpoints may lose.
 
 use super::{
-    Preamble,
+    Profile,
     notices::Notices,
     states::KeptStates,
     versions::{NOTICES_FILE, ProgramVersions},
@@ -87,8 +87,8 @@ pub fn status(
     warnings.extend(versions.damage_warning());
     warnings.extend(states.repair_warning());
     let rules = rules.unwrap_or_default();
-    let dropped = rules.volatile.iter().flatten().map(|name| format!("--volatile-field {name}"));
-    let replace = rules.replace.iter().flatten().map(ToString::to_string).chain(dropped).collect();
+    let dropped = rules.volatile.iter().map(|name| format!("--volatile-field {name}"));
+    let replace = rules.replace.iter().map(ToString::to_string).chain(dropped).collect();
     let first = versions.first_hashes();
     ProgramRules {
         first_version: first.map(|first| first.version.to_string()),
@@ -98,17 +98,17 @@ pub fn status(
         last_checkpoint: None,
         has_files: version.is_some_and(|version| has_files(versions, &version)),
         shares_versions: false,
-        edition_max: Preamble::NEWEST.edition,
+        edition_max: Profile::NEWEST.edition,
         replace,
         warnings,
     }
 }
 
 /// Returns a warning for each fix that these rules lack.
-fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
+fn outdated(rules: &Profile) -> impl Iterator<Item = ProgramWarning> {
     let folder = (!rules.folder).then_some((OLD_RULES, OLD_RULES_REASON));
     let edition = OLD_EDITION_REASONS.get(usize::from(rules.edition));
-    let newest = Preamble::NEWEST.edition;
+    let newest = Profile::NEWEST.edition;
     let remedy = format!(
         "upgrade all members, and then deploy the running version with `--edition {newest}`"
     );

@@ -1,9 +1,12 @@
 //! The rules under which a version runs. They are part of its hash.
 
+pub(super) mod change;
 pub(crate) mod dumps;
 pub(crate) mod edition;
 pub(super) mod further;
 pub(super) mod mechanism;
-pub(crate) mod preamble;
+mod names;
+pub(super) mod preamble;
+pub(crate) mod profile;
 pub(super) mod user;
 pub(super) mod volumes;

@@ -11,12 +11,14 @@ mod scripts;
 mod settling;
 mod timed;
 mod timeline;
+mod version_rules;
 
 pub use settling::SETTLE_FACTOR;
 pub(crate) use timeline::{Pace, Timeline};
+pub(crate) use version_rules::VersionRules;
 
 use super::{
-    Author, Mechanism, Notice, Preamble, ProgramError, ProgramPlan,
+    Author, Mechanism, Notice, Profile, ProgramError, ProgramPlan,
     files::{self, file_times::FileTimes},
     messages::GuardMessage,
     plan::readiness,
@@ -27,10 +29,7 @@ use super::{
         image::{changes::Overlay, further::remove_others},
     },
 };
-use crate::{
-    agreed::{self, AgreedValues},
-    call::version_rules::VersionRules,
-};
+use crate::agreed::{self, AgreedValues};
 use further::{FurtherImages, is_listening};
 use part::{Part, PreparedPart, RunningPart};
 use quorate_client::Endpoint;
@@ -62,8 +61,8 @@ const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
 impl ProgramPlan {
     /// Recreates the program's folder, and returns what runs in it.
     fn prepare(&self) -> Result<Vec<Part>, ProgramError> {
-        let (rules, _line) = Preamble::split(&self.command).map_err(|error| {
-            ProgramError::Start { command: self.command.clone(), reason: error.to_string() }
+        let (rules, _line) = Profile::split(&self.command).map_err(|error| {
+            ProgramError::Start { command: self.command.to_string(), reason: error.to_string() }
         })?;
         rules.check_machine()?;
         // The secret is checked first, because only it can be missing for long.
@@ -195,7 +194,7 @@ impl Program {
         let rules = self.plan.rules();
         let secret = self.plan.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let version_rules =
-            VersionRules::of(&rules, secret).map_err(|reason| self.plan.start_error(&reason))?;
+            VersionRules::of(rules, secret).map_err(|reason| self.plan.start_error(&reason))?;
         let exposed = ExposedPorts::claim(parts.iter().flat_map(|part| part.exposed.clone()));
         let exposed = exposed.map_err(|error| self.plan.start_error(&error))?;
         // All folders are checked before any process runs.
@@ -208,7 +207,7 @@ impl Program {
         for image in prepared {
             self.further.start(image, &exposed).await?;
         }
-        let ports = ProgramPorts::claim(&rules, self.is_worker);
+        let ports = ProgramPorts::claim(rules, self.is_worker);
         let ports = ports.map_err(|error| self.plan.start_error(&error))?.sharing(&exposed, &[]);
         let port = ports.main.number();
         own.network_of = self.further.first_guard();
@@ -285,7 +284,7 @@ impl Program {
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %endpoint, "the service's program runs");
         if let Some(guard) = self.guard_id() {
-            self.plan.notices.set_reachable(reachable::open_ports(guard, port, &self.plan.rules()));
+            self.plan.notices.set_reachable(reachable::open_ports(guard, port, self.plan.rules()));
         }
         Ok(endpoint)
     }
@@ -501,7 +500,7 @@ impl Program {
     }
 
     fn other_port_of_image(&self) -> Option<u16> {
-        self.plan.rules().image?;
+        self.plan.rules().image.as_ref()?;
         self.plan.notices.all().into_iter().find_map(|notice| match notice {
             Notice::OwnPort(port) => Some(port),
             _ => None,

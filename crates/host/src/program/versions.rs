@@ -44,7 +44,7 @@ pub use rules::Hints;
 pub use unused::StoreLock;
 
 use super::{
-    FilesError, Preamble, ProgramPlan, Readiness, Saving,
+    FilesError, Profile, ProgramPlan, Readiness, Saving,
     files::{copy_files, hash_entry, list_entries, remove, sync_all},
     plan::SystemWatch,
     store_folder::StoreFolder,
@@ -119,7 +119,7 @@ impl ProgramVersions {
         let file = unfinished.join("line");
         let to_error = FilesError::at(unfinished);
         let command = &choose(&copy).map_err(&to_error)?;
-        let rules = Preamble::of(command);
+        let rules = Profile::of(command);
         if rules.image.is_some() {
             check_files_of_image(&copy, !rules.with.is_empty())?;
         }
@@ -127,7 +127,7 @@ impl ProgramVersions {
         let from = files.unwrap_or(&copy);
         let version = version_digest(command, &copy, from).map_err(&to_error)?;
         let to = self.folder(&version);
-        if Preamble::of(command).contained && (unhashed == Unhashed::Refresh || !to.exists()) {
+        if Profile::of(command).contained && (unhashed == Unhashed::Refresh || !to.exists()) {
             contain(command, &copy, from, (&to, version)).map_err(FilesError::at(from))?;
         }
         if to.exists() {
@@ -229,7 +229,7 @@ impl ProgramVersions {
         let files = Some(folder.join("files"));
         let readiness = self.readiness(version, &plan.readiness);
         let notices = plan.notices.recording_in(folder.join(NOTICES_FILE));
-        let system = if Preamble::of(&command).root.is_none() {
+        let system = if Profile::of(&command).root.is_none() {
             Some(SystemWatch { folder, start })
         } else {
             None
@@ -237,7 +237,7 @@ impl ProgramVersions {
         let named = plan.saving.keep_killed.as_ref();
         let survives_crashes = named.is_some_and(|named| self.is_named_by(version, named));
         Some(ProgramPlan {
-            command,
+            command: command.into(),
             saving: Saving { survives_crashes, ..plan.saving.clone() },
             system,
             files,
@@ -302,13 +302,13 @@ fn contain(
 /// Hashes a version's command line, and `folder`, which is a copy of the files `from`. The targets
 /// of absolute links differ between operators, and are not hashed.
 fn version_digest(command: &str, folder: &Path, from: &Path) -> io::Result<Digest> {
-    hash_version(command, &hash_files(&Preamble::of(command), folder, from)?)
+    hash_version(command, &hash_files(&Profile::of(command), folder, from)?)
 }
 
 /// The path, the kind and the hash of each entry of a version.
 type HashedFiles = Vec<(Vec<u8>, u8, Digest)>;
 
-fn hash_files(rules: &Preamble, folder: &Path, from: &Path) -> io::Result<HashedFiles> {
+fn hash_files(rules: &Profile, folder: &Path, from: &Path) -> io::Result<HashedFiles> {
     let mut listed = Vec::new();
     for path in list_entries(folder, rules.folder)? {
         let (kind, hash) = hash_entry(&folder.join(&path))?;

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     CallHistory, CallRules, InstanceMetrics,
     program::{
-        Preamble, ProgramPlan,
+        Profile, ProgramPlan,
         states::{ScratchFiles, StartPoint},
         versions::ProgramVersions,
     },
@@ -111,10 +111,10 @@ impl<D: Disk> RehearsalParts<D> {
         let versions = ProgramVersions::beside(&self.plan.home);
         let rules_of = |version| versions.rules_of(&version).ok_or("a version is missing");
         let rules = [rules_of(last.version)?, rules_of(new)?];
-        if !rules.iter().all(Preamble::can_be_sealed) {
+        if !rules.iter().all(Profile::can_be_sealed) {
             return Ok(Verdict::Exempt(NOT_SEALED.to_owned()));
         }
-        if let Some(reason) = rules.iter().find_map(Preamble::why_not_sealed) {
+        if let Some(reason) = rules.iter().find_map(Profile::why_not_sealed) {
             return Err(reason);
         }
         change.since = last.next.0;

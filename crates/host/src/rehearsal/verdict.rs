@@ -135,7 +135,7 @@ impl Fault {
             Sign::Files(folders) => Some(format!(
                 "Deploy the running version with `--edition {}{}`, which keeps those files. If that \
                  is no folder, or has code, let the program write to a volume instead",
-                crate::program::Preamble::NEWEST.edition,
+                crate::program::Profile::NEWEST.edition,
                 String::from_iter(folders.iter().map(option))
             )),
         }

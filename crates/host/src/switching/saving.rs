@@ -7,7 +7,7 @@
 use crate::{
     DiskMargin,
     program::{
-        Preamble, Program, ProgramPlan, error::quote_output, report, sandbox::stop::Stopped,
+        Profile, Program, ProgramPlan, error::quote_output, report, sandbox::stop::Stopped,
         versions::ProgramVersions,
     },
     status::state_loss::StateLoss,
@@ -103,7 +103,7 @@ fn is_tolerated(stopped: Stopped, plan: &ProgramPlan, version: Digest, disk: &Di
         disk.check_before().is_err() || report::has_stopped_cleanly(&versions, &version);
     let named = plan.saving.keep_killed.as_ref();
     let is_named = || named.is_some_and(|name| versions.is_named_by(&version, name));
-    keeps_files(stopped, &plan.rules(), is_unusual) || stopped != Stopped::Lost && is_named()
+    keeps_files(stopped, plan.rules(), is_unusual) || stopped != Stopped::Lost && is_named()
 }
 
 /// Says what went wrong, unless the stop was clean.
@@ -134,7 +134,7 @@ fn advice(stopped: Stopped, version: Digest) -> String {
 
 /// Whether old logs need the files of a stop that was not clean. Before edition 3, a program may
 /// always exit with an error, so only an unusual one counts.
-fn keeps_files(stopped: Stopped, rules: &Preamble, is_unusual: bool) -> bool {
+fn keeps_files(stopped: Stopped, rules: &Profile, is_unusual: bool) -> bool {
     match stopped {
         Stopped::Lost => false,
         Stopped::CutShort => true,
@@ -151,13 +151,13 @@ mod tests {
     #[test]
     fn only_an_older_edition_keeps_the_files_of_a_program_that_always_fails() {
         let keeps = |stopped, edition, is_unusual| {
-            keeps_files(stopped, &Preamble { edition, ..Preamble::NEWEST }, is_unusual)
+            keeps_files(stopped, &Profile { edition, ..Profile::NEWEST }, is_unusual)
         };
         assert!(keeps(Stopped::Failed, 2, false) && keeps(Stopped::CutShort, 3, true));
         assert!(!keeps(Stopped::Failed, 2, true) && !keeps(Stopped::Failed, 3, false));
         for stopped in [Stopped::Killed, Stopped::Earlier, Stopped::Lost] {
             assert!(!keeps(stopped, 2, false));
-            assert_eq!(keeps_files(stopped, &Preamble::default(), true), stopped != Stopped::Lost);
+            assert_eq!(keeps_files(stopped, &Profile::default(), true), stopped != Stopped::Lost);
         }
     }
 }

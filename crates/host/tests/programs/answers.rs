@@ -5,7 +5,7 @@ use crate::{
     tokens::ask,
     traced::{compile, rules_with, run},
 };
-use quorate_host::program::{Mechanism, Preamble, Program, ProgramPlan};
+use quorate_host::program::{Mechanism, Profile, Program, ProgramPlan};
 use quorate_types::{Digest, UnixMillis};
 
 /// Raises the number of random requests, each of which makes 500 operations.
@@ -14,7 +14,7 @@ const REQUESTS: &str = "QUORATE_FILE_REQUESTS";
 /// Sends these requests to `answers.c`. Returns the hash and the number of waits for each.
 fn responses(site: &Site, command: String, requests: &[u8]) -> (Vec<String>, Vec<u32>) {
     compile(site, "answers");
-    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
     crate::block_on(async {
         let endpoint = program.restart().await.unwrap();
         let mut results = Vec::new();
@@ -67,15 +67,15 @@ pub(crate) fn the_library_gives_the_tracers_numbers_after_files_were_forgotten()
 }
 
 pub(crate) fn the_library_is_absent_before_edition_3_and_with_fixed_addresses() {
-    let preloads = |rules: Preamble| {
+    let preloads = |rules: Profile| {
         let line = "echo $LD_PRELOAD $(ls ../agreed | grep answers)";
         run(&Site::with_common_secret(), &rules, line).concat()
     };
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
     let [openssl, own] = ["/quorate/agreed/openssl.so", "/quorate/agreed/answers.so answers.so"];
     assert_eq!(preloads(rules.clone()), format!("{openssl}:{own}"));
-    assert_eq!(preloads(Preamble { edition: 3, ..rules.clone() }), own);
-    assert_eq!(preloads(Preamble { edition: 2, ..rules }), "");
+    assert_eq!(preloads(Profile { edition: 3, ..rules.clone() }), own);
+    assert_eq!(preloads(Profile { edition: 2, ..rules }), "");
     let Some(fixed) = rules_with(&[Mechanism::Trace, Mechanism::FixedAddresses]) else { return };
     // Without namespaces, the program sees the real path.
     let preloaded = preloads(fixed);

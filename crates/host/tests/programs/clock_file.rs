@@ -5,15 +5,15 @@ use crate::{
     tokens::ask,
     traced::{self, compile, rules_with},
 };
-use quorate_host::program::{Mechanism, Preamble, Program, ProgramPlan};
+use quorate_host::program::{Mechanism, Profile, Program, ProgramPlan};
 use quorate_types::Digest;
 
 /// Sends these requests to `clocks.c`. Returns the hash and the number of waits for each.
 fn run(edition: u8, mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<String>, Vec<u32>)> {
     let site = Site::with_common_secret();
-    let command = Preamble { edition, ..rules_with(mechanisms)? }.join("exec ./clocks");
+    let command = Profile { edition, ..rules_with(mechanisms)? }.join("exec ./clocks");
     compile(&site, "clocks");
-    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
     Some(crate::block_on(async {
         let endpoint = program.restart().await.unwrap();
         let mut results = Vec::new();
@@ -46,7 +46,7 @@ pub(crate) fn the_clock_file_gives_the_tracers_times_without_its_stops() {
 }
 
 pub(crate) fn scribbling_over_the_clock_file_changes_only_the_programs_own_time() {
-    let edition = Preamble::NEWEST.edition;
+    let edition = Profile::NEWEST.edition;
     let Some((expected, _)) = run(edition, &[Mechanism::Trace], b"...") else { return };
     let (hashes, _) = run(edition, &[Mechanism::Trace], b".x.").unwrap();
     assert_eq!([0, 1, 2].map(|at| hashes[at] == expected[at]), [true, false, true]);
@@ -60,7 +60,7 @@ pub(crate) fn an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_en
             let site = Site::with_common_secret();
             compile(&site, "turns");
             assert_eq!(
-                traced::run(&site, &Preamble { edition, ..rules.clone() }, "./turns"),
+                traced::run(&site, &Profile { edition, ..rules.clone() }, "./turns"),
                 [expected]
             );
         }

@@ -1,7 +1,7 @@
 //! Processes that their machine kills, and processes that their program kills.
 
 use crate::{block_on, site::Site, traced::rules_with};
-use quorate_host::program::{Mechanism, Preamble, Program, ProgramPlan, parent_of};
+use quorate_host::program::{Mechanism, Profile, Program, ProgramPlan, parent_of};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use std::fs;
 
@@ -18,11 +18,11 @@ pub(crate) fn kill_victim() {
 }
 
 /// Returns whether the program could notice a death, or was ended by it.
-fn notices(rules: &Preamble, death: &str, is_live: bool) -> bool {
+fn notices(rules: &Profile, death: &str, is_live: bool) -> bool {
     let site = Site::with_common_secret();
     fs::write(site.path("shop/deaths.py"), include_str!("deaths.py")).unwrap();
     let command = rules.join(&format!("python3 deaths.py {{port}} {death}"));
-    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
     let ended = block_on(async {
         if let Err(ended) = program.restart().await {
             assert_eq!(death, "bus", "{ended}");
@@ -48,7 +48,7 @@ pub(crate) fn a_process_that_the_machine_kills_ends_the_program_before_it_notice
     for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
         let Some(newest) = rules_with(mechanisms) else { return };
         assert!(!notices(&newest, "kill", false) && !notices(&newest, "bus", false));
-        let older = Preamble { edition: 2, ..newest };
+        let older = Profile { edition: 2, ..newest };
         assert!(!notices(&older, "kill", true));
         assert!(notices(&older, "kill", false) && notices(&older, "bus", true));
     }

@@ -4,7 +4,7 @@ use crate::{
     site::Site,
     traced::{compile, rules_with},
 };
-use quorate_host::program::{Image, ImageRules, Mechanism, Preamble, Program, ProgramPlan};
+use quorate_host::program::{Image, ImageRules, Mechanism, Profile, Program, ProgramPlan};
 use quorate_proof::sha256;
 use serde_json::{Value, json};
 use std::{fs, path::Path, process::Command};
@@ -16,7 +16,7 @@ const FILL: &str = r#"mkdir -p root/bin root/etc root/data; install start root
 
 pub(crate) struct TestImage {
     pub(crate) site: Site,
-    pub(crate) rules: Preamble,
+    pub(crate) rules: Profile,
     pub(crate) config: Value,
     /// The paths that do not belong to root, each with its `USER:GROUP`.
     pub(crate) owners: &'static [(&'static str, &'static str)],
@@ -72,13 +72,13 @@ impl TestImage {
 
     fn plan_of(&self, saved: &Path) -> ProgramPlan {
         let image = Image::read(saved).unwrap();
-        let rules = Preamble {
+        let rules = Profile {
             root: Some(image.archive.id.hash().to_string()),
             image: Some(ImageRules::asked(&image, None, &[]).unwrap()),
             ..self.rules.clone()
         };
         ProgramPlan {
-            command: rules.join(&image.line(None).unwrap()),
+            command: rules.join(&image.line(None).unwrap()).into(),
             root: Some(saved.to_owned()),
             files: Some(self.site.path("empty")),
             ..self.site.plan()

@@ -22,7 +22,7 @@ use libtest_mimic::{Arguments, Trial};
 use quorate_host::{
     ReplayProgram,
     agreed::{read_program_secret, save_program_secret},
-    program::{GUARD_COMMAND, Preamble, Program, ProgramPlan, Saving, run_program},
+    program::{GUARD_COMMAND, Profile, Program, ProgramPlan, Saving, run_program},
 };
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob},
@@ -266,7 +266,7 @@ fn a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled() {
     let site = Site::with_common_secret();
     // A program that exits slowly outlasts the first stop.
     let command = format!("trap 'sleep 0.2' TERM; {}", command("one"));
-    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
     block_on(async {
         program.restart().await.unwrap();
         let _ = timeout(Duration::ZERO, program.stop()).await;
@@ -279,12 +279,13 @@ fn the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
     let line = format!("echo >>starts; (trap '' TERM; sleep 600) & {}", command("one"));
     for (keeps, expected, starts) in [(false, Err("program-not-saved"), 1), (true, Ok(()), 2)] {
         let site = Site::with_common_secret();
-        let command = Preamble::NEWEST.join(&line);
+        let command = Profile::NEWEST.join(&line);
         let keep_killed = keeps.then(|| site.add(&command).to_string());
         let saving =
             Saving { timeout: Duration::from_millis(100), keep_killed, ..Saving::default() };
         let mut program =
-            ReplayProgram::new(ProgramPlan { command, saving, ..site.plan() }).unwrap();
+            ReplayProgram::new(ProgramPlan { command: command.into(), saving, ..site.plan() })
+                .unwrap();
         block_on(async {
             program.restart().await.unwrap();
             program.process().unwrap().begin_request(UnixMillis(5), Digest::ZERO).await;
@@ -305,8 +306,11 @@ fn a_daemon_gets_its_signal_after_the_program_has_exited() {
     for edition in [3, 4] {
         let site = Site::with_common_secret();
         fs::write(site.path("shop/daemon.sh"), daemon).unwrap();
-        let command = Preamble { edition, ..Preamble::NEWEST }.join(&line);
-        assert_eq!(stops::checkpoint(ProgramPlan { command, ..site.plan() }), Ok(()));
+        let command = Profile { edition, ..Profile::NEWEST }.join(&line);
+        assert_eq!(
+            stops::checkpoint(ProgramPlan { command: command.into(), ..site.plan() }),
+            Ok(())
+        );
         let exits = fs::read_to_string(site.path("data/versions/kept-9/work/exits")).unwrap();
         assert_eq!(exits, "program\ndaemon\n");
     }

@@ -1,7 +1,7 @@
 //! Tries a program's ports from another network namespace.
 
 use crate::{block_on, site::Site, traced::rules_with};
-use quorate_host::program::{Mechanism, Notice, Preamble, Program, ProgramPlan, Readiness};
+use quorate_host::program::{Mechanism, Notice, Profile, Program, ProgramPlan, Readiness};
 use std::{collections::BTreeSet, env, fs, process::Command};
 
 /// The variable that names the other machine's first process, within the test's own namespace.
@@ -44,11 +44,11 @@ hosts = [(socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1")]
 print(*(port for port in sys.argv[1:] if any([is_open(*host, *port.split(":")) for host in hosts])))
 "#;
 
-fn start(site: &Site, rules: &Preamble, arguments: &str) -> Program {
+fn start(site: &Site, rules: &Profile, arguments: &str) -> Program {
     fs::write(site.path("shop/listeners.py"), include_str!("listeners.py")).unwrap();
     let command = rules.join(&format!("python3 listeners.py {{port}} {arguments}"));
     let readiness = Readiness { output: Some(",end".to_owned()), ..Readiness::default() };
-    Program::new(ProgramPlan { command, readiness, ..site.plan() })
+    Program::new(ProgramPlan { command: command.into(), readiness, ..site.plan() })
 }
 
 fn output_of(command: &mut Command) -> String {
@@ -96,14 +96,21 @@ pub(crate) fn no_other_machine_reaches_a_traced_program_and_its_addresses_stay()
         ("ipv6", ":: 40000,:: 40000,::1 40000"),
     ];
     for (edition, (kind, seen)) in
-        (0..=Preamble::NEWEST.edition).flat_map(|edition| kinds.map(|kind| (edition, kind)))
+        (0..=Profile::NEWEST.edition).flat_map(|edition| kinds.map(|kind| (edition, kind)))
     {
         let site = Site::with_common_secret();
-        let rules = Preamble { edition, ..traced.clone() };
+        let rules = Profile { edition, ..traced.clone() };
         let (mut program, ports) = if edition == 0 {
             (start(&site, &rules, kind), 4)
         } else {
-            (start(&site, &rules.with_own_ports([6379].into()), &format!("{kind} 6379")), 6)
+            (
+                start(
+                    &site,
+                    &Profile { own_ports: [6379].into(), ..rules },
+                    &format!("{kind} 6379"),
+                ),
+                6,
+            )
         };
         block_on(async {
             program.restart().await.unwrap();
@@ -115,7 +122,7 @@ pub(crate) fn no_other_machine_reaches_a_traced_program_and_its_addresses_stay()
         assert_eq!(site.plan().notices.all(), [].into());
     }
     let site = Site::with_common_secret();
-    let mut untraced = start(&site, &Preamble::NEWEST, "both");
+    let mut untraced = start(&site, &Profile::NEWEST, "both");
     block_on(async {
         untraced.restart().await.unwrap();
         assert_eq!(probe(&other_machine), (4, 4), "the probe must be able to succeed");
@@ -124,14 +131,15 @@ pub(crate) fn no_other_machine_reaches_a_traced_program_and_its_addresses_stay()
 }
 
 pub(crate) fn the_operator_is_warned_of_each_port_that_the_tracer_does_not_close() {
-    let notices_of = |rules: &Preamble, line: &str| {
+    let notices_of = |rules: &Profile, line: &str| {
         let site = Site::with_common_secret();
         let script = format!(
             "from socket import *; import time; {line}; print('up', flush=True); time.sleep(600)"
         );
         let command = rules.join(&format!("python3 -c \"{script}\""));
         let readiness = Readiness { output: Some("up".to_owned()), ..Readiness::default() };
-        let mut program = Program::new(ProgramPlan { command, readiness, ..site.plan() });
+        let mut program =
+            Program::new(ProgramPlan { command: command.into(), readiness, ..site.plan() });
         block_on(async {
             program.restart().await.unwrap();
             program.stop().await;
@@ -141,9 +149,9 @@ pub(crate) fn the_operator_is_warned_of_each_port_that_the_tracer_does_not_close
     let [local, open] =
         ["127.0.0.1", ""].map(|host| format!("a = create_server(('{host}', {{port}}))"));
     let resolver = "b = socket(type=SOCK_DGRAM); b.bind(('', 0))";
-    assert_eq!(notices_of(&Preamble::NEWEST, &format!("{local}; {resolver}")), []);
-    assert_eq!(notices_of(&Preamble::NEWEST, &open), [Notice::Reachable(None)]);
-    let further = notices_of(&Preamble::NEWEST, &format!("{local}; b = create_server(('', 0))"));
+    assert_eq!(notices_of(&Profile::NEWEST, &format!("{local}; {resolver}")), []);
+    assert_eq!(notices_of(&Profile::NEWEST, &open), [Notice::Reachable(None)]);
+    let further = notices_of(&Profile::NEWEST, &format!("{local}; b = create_server(('', 0))"));
     assert!(matches!(further[..], [Notice::Reachable(Some(_))]), "{further:?}");
 
     let Some(traced) = rules_with(&[Mechanism::Trace]) else { return };

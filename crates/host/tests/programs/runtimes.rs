@@ -4,7 +4,7 @@ use crate::{
     site::Site,
     traced::{SOURCES, rules_with, run},
 };
-use quorate_host::program::{Mechanism, Notice, Preamble};
+use quorate_host::program::{Mechanism, Notice, Profile};
 use quorate_testing::skip;
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -90,7 +90,7 @@ print(('strftime',) in own, ('random',) in own)";
     let output = |edition| {
         let site = site.sibling_replica();
         fs::write(site.path("shop/dates.py"), SCRIPT).unwrap();
-        run(&site, &Preamble { edition, ..rules.clone() }, "python3 dates.py")
+        run(&site, &Profile { edition, ..rules.clone() }, "python3 dates.py")
     };
     let [old, new] = [2, 3].map(output);
     assert!(new[0].starts_with("1763658123 "), "{new:?}");
@@ -105,11 +105,11 @@ pub(crate) fn openssl_makes_equal_keys_that_never_repeat_from_edition_4_on() {
     let first = Site::with_common_secret();
     let line =
         "sh -c 'openssl rand -hex 16; openssl rand -hex 16; openssl genpkey -algorithm ed25519'";
-    let outputs = |rules: &Preamble| [(); 2].map(|()| run(&first.sibling_replica(), rules, line));
+    let outputs = |rules: &Profile| [(); 2].map(|()| run(&first.sibling_replica(), rules, line));
     let [one, other] = outputs(&rules);
     assert_eq!(one, other);
     assert_ne!(one[0], one[1]);
     assert_ne!(one, run(&Site::with_common_secret(), &rules, line), "another secret");
-    let [one, other] = outputs(&Preamble { edition: 3, ..rules });
+    let [one, other] = outputs(&Profile { edition: 3, ..rules });
     assert_ne!(one, other);
 }

@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_host::{
     InstanceProblem, ReplayProgram,
-    program::{Mechanism, Preamble, ProgramPlan, Saving},
+    program::{Mechanism, Profile, ProgramPlan, Saving},
 };
 use quorate_types::{Digest, Index, UnixMillis};
 use std::fs;
@@ -37,12 +37,13 @@ fn checkpoints(site: &Site, plan: ProgramPlan, codes: &[u8]) -> Vec<Result<(), I
     results
 }
 
-fn are_kept(rules: &Preamble, codes: &[u8], is_named: bool) -> Vec<bool> {
+fn are_kept(rules: &Profile, codes: &[u8], is_named: bool) -> Vec<bool> {
     let site = Site::with_common_secret();
     let command = rules.join(&with_store(&site));
     let keep_killed = is_named.then(|| site.add(&command).to_string());
     let saving = Saving { keep_killed, ..Saving::default() };
-    let results = checkpoints(&site, ProgramPlan { command, saving, ..site.plan() }, codes);
+    let results =
+        checkpoints(&site, ProgramPlan { command: command.into(), saving, ..site.plan() }, codes);
     for InstanceProblem { code, reason } in
         results.iter().filter_map(|result| result.as_ref().err())
     {
@@ -53,10 +54,10 @@ fn are_kept(rules: &Preamble, codes: &[u8], is_named: bool) -> Vec<bool> {
 }
 
 pub(crate) fn a_failed_save_is_no_checkpoint_unless_an_older_program_always_fails() {
-    for rules in [Some(Preamble::NEWEST), rules_with(&Mechanism::DEFAULT)].into_iter().flatten() {
+    for rules in [Some(Profile::NEWEST), rules_with(&Mechanism::DEFAULT)].into_iter().flatten() {
         assert_eq!(are_kept(&rules, &[3, 0, 143], false), [false, true, true]);
         assert_eq!(are_kept(&rules, &[3], true), [true]);
-        let older = Preamble { edition: 2, ..rules };
+        let older = Profile { edition: 2, ..rules };
         assert_eq!(are_kept(&older, &[3, 0, 3], false), [true, true, false]);
     }
 }
@@ -71,14 +72,14 @@ pub(crate) fn zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save() {
         "sh parent.sh & until [ -e $TMPDIR/up ]; do sleep 0.05; done; false & exec {}",
         command("one")
     );
-    let plan = ProgramPlan { command: Preamble::NEWEST.join(&line), ..site.plan() };
+    let plan = ProgramPlan { command: Profile::NEWEST.join(&line).into(), ..site.plan() };
     assert_eq!(checkpoints(&site, plan, &[0]), [Ok(())]);
 }
 
 pub(crate) fn a_sequencer_keeps_no_files_of_a_failed_save_at_a_deployment() {
     let sequencer = Sequencer::start(Site::with_common_secret().sibling_sequencer(), None);
     let site = &sequencer.site;
-    let failing = site.add(&Preamble::NEWEST.join(&with_store(site)));
+    let failing = site.add(&Profile::NEWEST.join(&with_store(site)));
     sequencer.restart();
     sequencer.switch(1, UnixMillis(5_000), Some(failing));
     for (code, kept) in [("3", 1), ("0", 2)] {

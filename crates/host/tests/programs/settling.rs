@@ -36,8 +36,11 @@ async fn start(site: &Site, notices: &NoticeBoard) -> Option<(Program, BufReader
     let rules = rules_with(&[Mechanism::Trace, Mechanism::Settle])?;
     fs::write(site.path("shop/shop.py"), SHOP).unwrap();
     let command = rules.join("exec python3 shop.py {port}");
-    let mut program =
-        Program::new(ProgramPlan { command, notices: notices.clone(), ..site.plan() });
+    let mut program = Program::new(ProgramPlan {
+        command: command.into(),
+        notices: notices.clone(),
+        ..site.plan()
+    });
     let endpoint = program.restart().await.unwrap();
     Some((program, BufReader::new(TcpStream::connect(endpoint.address()).unwrap())))
 }

@@ -110,7 +110,7 @@ impl Site {
 
     pub(crate) fn plan(&self) -> ProgramPlan {
         ProgramPlan {
-            command: command("one"),
+            command: command("one").into(),
             number: 0,
             files: Some(self.path("shop")),
             root: None,

@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_host::{
     ReplayProgram,
-    program::{Mechanism, Notice, Preamble, ProgramPlan, Readiness, Saving, report},
+    program::{Mechanism, Notice, Profile, ProgramPlan, Readiness, Saving, report},
 };
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{fs, io::Write as _, net::TcpStream, time::Duration};
@@ -24,18 +24,18 @@ pub(crate) fn checkpoint(plan: ProgramPlan) -> Result<(), String> {
 }
 
 /// Returns the plan for a script that may use `./server`. It must print `ready`.
-fn plan_of(site: &Site, rules: &Preamble, script: &str) -> ProgramPlan {
+fn plan_of(site: &Site, rules: &Profile, script: &str) -> ProgramPlan {
     compile(site, "server");
     let readiness = Readiness { output: Some("ready".to_owned()), ..Readiness::default() };
-    ProgramPlan { command: rules.join(script), readiness, ..site.plan() }
+    ProgramPlan { command: rules.join(script).into(), readiness, ..site.plan() }
 }
 
 pub(crate) fn has_saved(site: &Site, name: &str) -> bool {
     fs::read(site.path("data/versions/kept-9/work").join(name)).is_ok_and(|text| text == b"saved")
 }
 
-fn with_and_without_tracer() -> impl Iterator<Item = Preamble> {
-    [Some(Preamble::NEWEST), rules_with(&Mechanism::DEFAULT)].into_iter().flatten()
+fn with_and_without_tracer() -> impl Iterator<Item = Profile> {
+    [Some(Profile::NEWEST), rules_with(&Mechanism::DEFAULT)].into_iter().flatten()
 }
 
 pub(crate) fn a_server_gets_one_signal_whether_or_not_its_wrapper_forwards_it() {
@@ -92,7 +92,7 @@ pub(crate) fn a_save_that_its_own_supervisor_kills_is_no_checkpoint_from_edition
     site.wait_for(&Notice::KilledAtStop("server".to_owned()));
 
     let site = Site::with_common_secret();
-    let older = Preamble { edition: 3, ..rules };
+    let older = Profile { edition: 3, ..rules };
     let ignoring = "trap '' TERM; ./server {port} & trap 'kill -9 $!; wait $!; exit 137' TERM";
     assert_eq!(
         checkpoint(plan_of(&site, &older, &format!("{ignoring}; echo ready; wait"))),
@@ -118,7 +118,7 @@ pub(crate) fn the_crash_of_a_server_ends_the_program_unless_its_version_is_named
     let script = "echo ready; ./server {port}; echo noticed; : >noticed; exec sleep 600";
     for (edition, is_named, survives) in [(4, false, false), (4, true, true), (3, false, true)] {
         let site = Site::with_common_secret();
-        let plan = plan_of(&site, &Preamble { edition, ..newest.clone() }, script);
+        let plan = plan_of(&site, &Profile { edition, ..newest.clone() }, script);
         let keep_killed = is_named.then(|| site.add(&plan.command).to_string());
         let saving = Saving { keep_killed, ..Saving::default() };
         let mut replay = ReplayProgram::new(ProgramPlan { saving, ..plan }).unwrap();

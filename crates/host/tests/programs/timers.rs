@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_host::{
     CallRules, NoAnswer, ReplayProgram, ServiceInstance,
-    program::{Mechanism, Notice, Preamble, ProgramPlan, Saving},
+    program::{Mechanism, Notice, Profile, ProgramPlan, Saving},
 };
 use quorate_proof::sha256;
 use quorate_testing::skip;
@@ -76,13 +76,13 @@ fn site() -> Site {
     site
 }
 
-fn rules(further: &[Mechanism]) -> Option<Preamble> {
+fn rules(further: &[Mechanism]) -> Option<Profile> {
     let needed = [Mechanism::Trace, Mechanism::Settle, Mechanism::Offline, Mechanism::Timers];
     rules_with(&[&needed, further].concat())
 }
 
 fn plan(site: &Site, line: &str, further: &[Mechanism]) -> Option<ProgramPlan> {
-    Some(ProgramPlan { command: rules(further)?.join(line), ..site.plan() })
+    Some(ProgramPlan { command: rules(further)?.join(line).into(), ..site.plan() })
 }
 
 fn with_timeout(ms: u64) -> CallRules {
@@ -182,8 +182,8 @@ pub(crate) fn unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum()
     fs::copy(source, site.path("shop/database.py")).unwrap();
     let line = format!("exec python3 -S database.py {programs} 5432");
     let Some(rules) = rules(&[Mechanism::Namespaces]) else { return };
-    let command = rules.with_own_ports([5432].into()).join(&line);
-    let answers = compare(&site, ProgramPlan { command, ..site.plan() }, statement);
+    let command = Profile { own_ports: [5432].into(), ..rules }.join(&line);
+    let answers = compare(&site, ProgramPlan { command: command.into(), ..site.plan() }, statement);
     let mut counts = answers.iter().filter_map(|answer| Some(answer.split_once('|')?.0));
     assert!(counts.any(|count| count != "0"), "autovacuum has not run: {answers:?}");
 }

@@ -4,7 +4,7 @@ use crate::site::{GENESIS, Site};
 use quorate_client::Endpoint;
 use quorate_host::{
     ReplayProgram,
-    program::{Mechanism, Preamble, Program, ProgramPlan},
+    program::{Mechanism, Profile, Program, ProgramPlan},
 };
 use quorate_testing::skip;
 use quorate_types::{Digest, Index, UnixMillis};
@@ -46,10 +46,10 @@ async fn run(program: &mut ReplayProgram, first: u8, requests: &[u8]) -> Vec<Str
 
 fn program(site: &Site, edition: u8, mechanisms: &[Mechanism]) -> ReplayProgram {
     fs::write(site.path("shop/tokens.py"), include_str!("tokens.py")).unwrap();
-    let rules = Preamble { edition, ..Preamble::NEWEST };
+    let rules = Profile { edition, ..Profile::NEWEST };
     let rules = rules.with(mechanisms.iter().copied().collect(), Vec::new());
     let command = rules.join("exec python3 tokens.py serve");
-    ReplayProgram::new(ProgramPlan { command, ..site.plan() }).unwrap()
+    ReplayProgram::new(ProgramPlan { command: command.into(), ..site.plan() }).unwrap()
 }
 
 fn repeats(tokens: &[String]) -> usize {
@@ -66,7 +66,7 @@ pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints
         }
         crate::block_on(async {
             let site = Site::with_common_secret();
-            let mut newest = program(&site, Preamble::NEWEST.edition, mechanisms);
+            let mut newest = program(&site, Profile::NEWEST.edition, mechanisms);
             let mut before = run(&mut newest, 0, &[READ, DRAW, DRAW]).await;
             let of_read: Vec<_> = before.drain(..4).collect();
             let mut tokens = run(&mut newest, 0, &[DRAW; 6]).await;
@@ -91,8 +91,8 @@ pub(crate) fn any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
     let site = Site::with_common_secret();
     fs::write(site.path("shop/timers.cjs"), include_str!("timers.cjs")).unwrap();
     let command =
-        Preamble::NEWEST.with([Mechanism::Trace].into(), Vec::new()).join("node timers.cjs");
-    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+        Profile::NEWEST.with([Mechanism::Trace].into(), Vec::new()).join("node timers.cjs");
+    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
     crate::block_on(async {
         let endpoint = program.restart().await.unwrap();
         for time in [1, 2, 60_000].map(|after| GENESIS.0 + after) {

@@ -1,16 +1,17 @@
 //! Runs a C program that checks the tracer's answers from inside.
 
 use crate::site::Site;
-use quorate_host::program::{Mechanism, Notice, Preamble, Program, ProgramPlan, Readiness};
+use quorate_host::program::{Mechanism, Notice, Profile, Program, ProgramPlan, Readiness};
 use std::{collections::BTreeSet, fs, net::TcpListener, process::Command};
 
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs");
 
 /// Runs a command line to its end, and returns the lines that it printed.
-pub(crate) fn run(site: &Site, rules: &Preamble, line: &str) -> Vec<String> {
+pub(crate) fn run(site: &Site, rules: &Profile, line: &str) -> Vec<String> {
     let command = rules.join(&format!("exec {line} >../tmp/out"));
     let readiness = Readiness { output: Some("never".to_owned()), ..Readiness::default() };
-    let mut program = Program::new(ProgramPlan { command, readiness, ..site.plan() });
+    let mut program =
+        Program::new(ProgramPlan { command: command.into(), readiness, ..site.plan() });
     let ended = crate::block_on(program.restart()).unwrap_err().to_string();
     assert!(ended.contains("exit status: 0"), "{ended}");
     fs::read_to_string(site.path("data/program/tmp/out")).unwrap().lines().map(Into::into).collect()
@@ -24,19 +25,19 @@ pub(crate) fn compile(site: &Site, name: &str) {
 }
 
 /// Returns the newest rules with these mechanisms, or reports that a test is skipped.
-pub(crate) fn rules_with(mechanisms: &[Mechanism]) -> Option<Preamble> {
+pub(crate) fn rules_with(mechanisms: &[Mechanism]) -> Option<Profile> {
     for mechanism in mechanisms {
         if let Err(missing) = mechanism.check() {
             quorate_testing::skip_for_mechanism(Mechanism::DEFAULT.contains(mechanism), missing);
             return None;
         }
     }
-    Some(Preamble::NEWEST.with(mechanisms.iter().copied().collect(), Vec::new()))
+    Some(Profile::NEWEST.with(mechanisms.iter().copied().collect(), Vec::new()))
 }
 
 fn output(site: &Site, mechanisms: &[Mechanism]) -> Vec<String> {
     compile(site, "calls");
-    run(site, &Preamble { edition: 0, ..rules_with(mechanisms).unwrap() }, "./calls")
+    run(site, &Profile { edition: 0, ..rules_with(mechanisms).unwrap() }, "./calls")
 }
 
 pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on() {
@@ -47,7 +48,7 @@ pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
     let port = port_of(&machine);
     for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
         let Some(rules) = rules_with(mechanisms) else { return };
-        let rules = rules.with_own_ports([port].into());
+        let rules = Profile { own_ports: [port].into(), ..rules };
         let [one, other] = [(); 2].map(|()| {
             let site = site.sibling_replica();
             compile(&site, "edition_1");
@@ -67,7 +68,7 @@ pub(crate) fn a_start_ends_after_the_work_that_its_own_connection_has_caused() {
     let script = "import os, socket; server = socket.create_server(('', {port})); server.accept(); \
                   sum(range(200_000)); os.mkdir('../tmp/done'); server.accept()";
     let command = rules.join(&format!("exec python3 -c \"{script}\""));
-    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
     crate::block_on(async {
         program.restart().await.unwrap();
         assert!(site.path("data/program/tmp/done").exists());
@@ -106,7 +107,7 @@ pub(crate) fn outside_calls_are_noticed_in_every_edition_and_refused_offline() {
     // The sandbox closes the ephemeral ports in any case.
     let other = (2_000..).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
     let address = other.local_addr().unwrap();
-    let call = |rules: Preamble, before: &str| {
+    let call = |rules: Profile, before: &str| {
         let site = Site::with_common_secret();
         let port = address.port();
         let script = format!(
@@ -120,12 +121,15 @@ pub(crate) fn outside_calls_are_noticed_in_every_edition_and_refused_offline() {
     let Some(traced) = rules_with(&[Mechanism::Trace]) else { return };
     let noticed = vec![Notice::OutsideCall(address)];
     let listen = "own = create_server(at)";
-    assert_eq!(call(Preamble { edition: 0, ..traced.clone() }, "pass"), (0, noticed.clone()));
+    assert_eq!(call(Profile { edition: 0, ..traced.clone() }, "pass"), (0, noticed.clone()));
     let after_udp = format!("socket(type=SOCK_DGRAM).connect(at); {listen}");
     assert_eq!(call(traced, &after_udp), (0, vec![Notice::OwnPort(address.port())]));
     let Some(offline) = rules_with(&[Mechanism::Trace, Mechanism::Offline]) else { return };
     assert_eq!(call(offline.clone(), "pass"), (libc::EACCES, noticed));
-    assert_eq!(call(offline.with_own_ports([address.port()].into()), listen), (0, Vec::new()));
+    assert_eq!(
+        call(Profile { own_ports: [address.port()].into(), ..offline }, listen),
+        (0, Vec::new())
+    );
 }
 
 pub(crate) fn syncs_have_no_effect_from_edition_1_on() {
@@ -133,7 +137,7 @@ pub(crate) fn syncs_have_no_effect_from_edition_1_on() {
     let line = "python3 -c 'import ctypes; print(ctypes.CDLL(None).fsync(-1))'";
     for (edition, result) in [(0, "-1"), (1, "0")] {
         assert_eq!(
-            run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line),
+            run(&Site::with_common_secret(), &Profile { edition, ..rules.clone() }, line),
             [result]
         );
     }
@@ -141,7 +145,7 @@ pub(crate) fn syncs_have_no_effect_from_edition_1_on() {
 
 pub(crate) fn every_instance_may_open_equally_many_files_from_edition_3_on() {
     let line = "echo $(ulimit -Sn) $(ulimit -Hn)";
-    for rules in [Some(Preamble::NEWEST), rules_with(&Mechanism::DEFAULT)].iter().flatten() {
+    for rules in [Some(Profile::NEWEST), rules_with(&Mechanism::DEFAULT)].iter().flatten() {
         assert_eq!(run(&Site::with_common_secret(), rules, line), ["16384 16384"]);
     }
 }
@@ -155,7 +159,7 @@ pub(crate) fn holes_are_hidden_and_attributes_refused_from_edition_3_on() {
         libc = ctypes.CDLL(None, use_errno=True); libc.fsetxattr(file, b'user.a', b'b', 1, 0); \
         print(ctypes.get_errno())";
     let in_edition = |edition| {
-        let rules = Preamble { edition, ..rules.clone() };
+        let rules = Profile { edition, ..rules.clone() };
         run(&Site::with_common_secret(), &rules, &format!("python3 -c \"{script}\""))
     };
     assert_eq!(in_edition(3), ["8192 5 4194304 4194304", &libc::EOPNOTSUPP.to_string()]);
@@ -166,7 +170,7 @@ pub(crate) fn every_instance_is_the_same_user_from_edition_2_on() {
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
     let line = "echo $(id -u) $(touch new; stat -c %U:%G new) $GLIBC_TUNABLES";
     let in_edition = |edition| {
-        run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line).remove(0)
+        run(&Site::with_common_secret(), &Profile { edition, ..rules.clone() }, line).remove(0)
     };
     assert_eq!(in_edition(2), "1000 quorate:quorate glibc.cpu.hwcaps=-FMA,-FMA4");
     let old = in_edition(1);
@@ -192,7 +196,7 @@ pub(crate) fn python_sources_get_agreed_times_from_edition_4_on() {
     let line = "sh -c ': >new.py; stat -c %Y new.py new.py shop.py'";
     let agreed = (crate::site::GENESIS.0 / 1_000).to_string();
     for edition in [3, 4] {
-        let times = run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line);
+        let times = run(&Site::with_common_secret(), &Profile { edition, ..rules.clone() }, line);
         assert_eq!(Vec::from_iter(times.iter().map(|time| *time == agreed)), [edition == 4; 3]);
     }
 }

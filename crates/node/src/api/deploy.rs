@@ -23,7 +23,7 @@ use quorate_gateway::{
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{
-        DumpScript, EnvFile, Preamble, ProgramError, ProgramPlan,
+        DumpScript, EnvFile, Profile, ProfileChange, ProgramError, ProgramPlan,
         states::KeptStates,
         versions::{Hints, ProgramVersions},
     },
@@ -61,8 +61,9 @@ pub(crate) fn is_signed_by(version: &NewVersion, key: &PublicKey, origin: &str) 
 
 /// Checks that a version could be started.
 pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refusal> {
-    let (rules, line) = Preamble::split(&new.run)
+    let (change, line) = ProfileChange::split(&new.run)
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
+    let rules = change.named();
     if has_layer2 && rules.checkpoint_entries.is_some() {
         let detail = "with layer 2, the policy fixes the interval; omit --checkpoint-entries";
         return Err(Refusal::new(400, "deploy-malformed", detail));
@@ -70,13 +71,13 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     if has_layer2 && let Err(reason) = rules.check_layer2() {
         return Err(Refusal::new(400, "deploy-malformed", reason));
     }
-    quorate_host::BodyRules::new(rules.replace.as_deref().unwrap_or_default())
+    quorate_host::BodyRules::new(&rules.replace)
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
-    let volatile_fields = rules.volatile.clone().unwrap_or_default();
+    let volatile_fields = rules.volatile.clone();
     AnswerRules { volatile_fields, ..AnswerRules::default() }
         .check()
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
-    for mechanism in rules.mechanisms.iter().flatten() {
+    for mechanism in rules.mechanisms.iter() {
         mechanism
             .check_for(&rules)
             .map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
@@ -116,7 +117,7 @@ pub(crate) async fn store(
     let refusal = |error: ProgramError| Refusal::new(400, error.code(), error.to_string());
     let added = blocking(move || {
         let _lock = versions.lock()?;
-        let asked = Preamble::of(&new.run);
+        let asked = ProfileChange::split(&new.run).unwrap_or_default().0.named();
         if let Some((root, archive)) = asked.root_id().zip(new.root) {
             versions.roots().add(root, &archive)?;
         }
@@ -137,8 +138,7 @@ pub(crate) async fn store(
             }
         }
         let hints = new.hints.iter().filter(|hint| hint.len() <= NewVersion::HINT_BYTES_MAX);
-        let rules =
-            Vec::from_iter(hints.take(NewVersion::HINTS_MAX).map(|hint| Preamble::of(hint)));
+        let rules = Vec::from_iter(hints.take(NewVersion::HINTS_MAX).map(|hint| Profile::of(hint)));
         let hints = Hints { accepted: if rules.is_empty() { None } else { accepted }, rules };
         let (version, is_new) =
             versions.add_with_hints(&new.run, new.files.as_deref(), &decided, &hints)?;
@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn layer_2_refuses_a_version_with_its_own_interval() {
-        let run = Preamble { checkpoint_entries: Some(0), ..Preamble::NEWEST }.join("shop");
+        let run = Profile { checkpoint_entries: Some(0), ..Profile::NEWEST }.join("shop");
         let new = NewVersion {
             run,
             files: None,
@@ -423,7 +423,7 @@ mod tests {
             signature: None,
         };
         assert!(check_form(&new, false).is_ok() && check_form(&new, true).is_err());
-        let run = Preamble { dump: Some(Default::default()), ..Preamble::NEWEST }.join("shop");
+        let run = Profile { dump: Some(Default::default()), ..Profile::NEWEST }.join("shop");
         let refusal = check_form(&NewVersion { run, ..new }, true).unwrap_err();
         assert!(refusal.detail.contains("--dump"), "{refusal:?}");
     }
@@ -433,8 +433,8 @@ mod tests {
         for (name, is_valid) in
             [("x-served-by", true), ("date", false), ("quorate-covers", false), ("a b", false)]
         {
-            let run = Preamble { volatile: Some([name.to_owned()].into()), ..Preamble::NEWEST }
-                .join("shop");
+            let run =
+                Profile { volatile: [name.to_owned()].into(), ..Profile::NEWEST }.join("shop");
             let new = serde_json::from_value(serde_json::json!({ "run": run, "accept": false }));
             assert_eq!(check_form(&new.unwrap(), false).is_ok(), is_valid, "{name}");
         }

@@ -10,7 +10,7 @@ mod tests;
 use crate::error::RunError;
 use quorate_config::Config;
 use quorate_crypto::CommonSecret;
-use quorate_host::program::Preamble;
+use quorate_host::program::Profile;
 use quorate_ledger::{Disk, LogReader};
 use quorate_proof::{ChainRules, PublicUrl};
 use quorate_rollup::{
@@ -31,7 +31,7 @@ pub struct ReplaySettings {
     /// Whether the program gets agreed time and randomness.
     pub has_shares: bool,
     /// The runtime profile of the first version, if the replica runs the program.
-    profile: Option<Preamble>,
+    profile: Option<Profile>,
     /// Each public URL, with the first entry in which it counts.
     urls: Vec<(String, u64)>,
     /// In a backup: the hash of the program's first common secret.
@@ -62,7 +62,7 @@ impl ReplaySettings {
             checkpoint_entries: config.file().instance.checkpoint_entries,
             has_shares: config.members().iter().all(|member| member.share.is_some()),
             urls: urls.iter().map(describe).collect(),
-            profile: config.program().map(|plan| plan.rules()),
+            profile: config.program().map(|plan| plan.rules().clone()),
             secret: None,
             waits: None,
         }

@@ -4,11 +4,8 @@
 use crate::status;
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, ProgramRules};
-use quorate_host::program::Preamble;
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use quorate_host::program::Profile;
+use std::{cmp::Reverse, collections::BTreeMap};
 use tokio::task::JoinSet;
 
 /// Returns the rules of the members that answer, as first lines of a command line.
@@ -25,7 +22,7 @@ pub(super) async fn ask(peers: &[Endpoint], authorities: &Authorities) -> Vec<St
 /// The replica tries only the first few, so Byzantine members must not fill those.
 fn most_frequent_first<'a>(named: impl Iterator<Item = &'a ProgramRules>) -> Vec<String> {
     let mut counts = BTreeMap::<String, usize>::new();
-    for rules in named.filter_map(preamble_of) {
+    for rules in named.filter_map(profile_of) {
         *counts.entry(rules.join("")).or_default() += 1;
     }
     let mut hints = Vec::from_iter(counts);
@@ -35,14 +32,13 @@ fn most_frequent_first<'a>(named: impl Iterator<Item = &'a ProgramRules>) -> Vec
 }
 
 /// A status shows body rules only for people, so the operator must repeat those.
-fn preamble_of(status: &ProgramRules) -> Option<Preamble> {
+fn profile_of(status: &ProgramRules) -> Option<Profile> {
     let headers =
         status.replace.iter().filter_map(|option| option.strip_prefix("--volatile-field "));
-    let headers = BTreeSet::from_iter(headers.map(str::to_owned));
-    Some(Preamble {
+    Some(Profile {
         checkpoint_entries: status.checkpoint_entries,
-        volatile: if headers.is_empty() { None } else { Some(headers) },
-        ..Preamble::of_names(&status.agree).ok()?
+        volatile: headers.map(str::to_owned).collect(),
+        ..Profile::of_names(&status.agree).ok()?
     })
 }
 
@@ -63,12 +59,12 @@ mod tests {
         let long = format!("root-{}", "a".repeat(NewVersion::HINT_BYTES_MAX));
         let named = ["edition-2", "edition-3", "unknown", &long, "edition-3"].map(status);
         let hints = most_frequent_first(named.iter());
-        let expected = [3, 2].map(|edition| Preamble {
+        let expected = [3, 2].map(|edition| Profile {
             edition,
             checkpoint_entries: Some(50),
-            volatile: Some(["x-served-by".to_owned()].into()),
-            ..Preamble::default()
+            volatile: ["x-served-by".to_owned()].into(),
+            ..Profile::default()
         });
-        assert_eq!(Vec::from_iter(hints.iter().map(|hint| Preamble::of(hint))), expected);
+        assert_eq!(Vec::from_iter(hints.iter().map(|hint| Profile::of(hint))), expected);
     }
 }

@@ -10,7 +10,7 @@ use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, RemovedFiles, StagedVersion, UnusedStart};
 use quorate_host::{
     DEPLOY_MISSING,
-    program::{FURTHER_FOLDER, Preamble},
+    program::{FURTHER_FOLDER, Profile},
     rehearsal::DiscardedRoutes,
 };
 use quorate_node::sign_version;
@@ -176,7 +176,7 @@ impl Proposal<'_> {
         };
         let hints = hints::ask(&self.target.peers, self.authorities).await;
         // Gateways show only that there are variables.
-        let has_variables = hints.iter().any(|hint| Preamble::of(hint).env_file.is_some());
+        let has_variables = hints.iter().any(|hint| Profile::of(hint).env_file.is_some());
         match self.send(endpoint, &NewVersion { hints, ..request.clone() }).await {
             Err(failure) if LACKS_INPUT.contains(&&*failure.code) => Err(failure.hint(
                 "the other members' version has that option, perhaps from an earlier deployment, \

@@ -3,7 +3,10 @@
 use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, ProgramRules};
-use quorate_host::{DEPLOY_MISSING, program::Preamble};
+use quorate_host::{
+    DEPLOY_MISSING,
+    program::{Profile, ProfileChange},
+};
 use std::collections::BTreeSet;
 
 const LAST_OLD_SWITCH: &str = "warning: this deployment revives deleted files that the version \
@@ -17,9 +20,9 @@ const FROM_EDITION_3: &str = "warning: from edition 3 on, a checkpoint or deploy
 const FROM_EDITION_4: &str = "warning: from edition 4 on, only the first process gets the stop \
     signal, and the crash of a server ends the program. An edition cannot be lowered, so make a \
     backup, and run `quorate doctor determinism` first";
-const FROM_EDITION_5: &str = "warning: from edition 5 on, X-Forwarded-For names one distant address \
-    for all clients. All members must be upgraded before a quorum accepts this, and an edition \
-    cannot be lowered";
+const FROM_EDITION_5: &str = "warning: from edition 5 on, X-Forwarded-For names one distant \
+    address for all clients. All members must be upgraded before a quorum accepts this, and an \
+    edition cannot be lowered";
 const IMAGES_FROM_EDITION_4: &str = "warning: from edition 4 on, an image runs as its own user, \
     unless you pass --user 1000. It no longer gets TZ=UTC, LANG=C.UTF-8 and TMPDIR=/quorate/tmp, \
     unless --env-file has them. If /tmp is a volume, temporary files then enter the state";
@@ -27,10 +30,14 @@ const IMAGES_FROM_EDITION_4: &str = "warning: from edition 4 on, an image runs a
 const NO_FILES: &str = "the running version has files, but this one has none, so it may not start; \
     name its folder with --files. To take an acceptance back, deploy the running version";
 
+pub(super) fn change_of(new: &NewVersion) -> ProfileChange {
+    ProfileChange::split(&new.run).unwrap_or_default().0
+}
+
 /// Warns if a version without files would replace one that has some.
 pub(super) async fn warn_of_lost_files(members: &[Endpoint], new: &NewVersion, console: &Console) {
     // An image brings its own code.
-    if new.files.is_some() || new.again.is_some() || Preamble::of(&new.run).image.is_some() {
+    if new.files.is_some() || new.again.is_some() || change_of(new).image.is_some() {
         return;
     }
     for member in members {
@@ -58,7 +65,7 @@ pub(super) async fn warn_of_kept_port(
 }
 
 fn kept_port_warning(running: &[String], exposed: &[u16]) -> Option<String> {
-    let kept = Preamble::of_names(running).ok()?.image?.port?;
+    let kept = Profile::of_names(running).ok()?.image?.port?;
     if exposed.is_empty() || exposed.contains(&kept) {
         return None;
     }
@@ -79,9 +86,10 @@ fn has_files(status: &serde_json::Value) -> bool {
 pub(super) async fn check_replicas(
     replicas: &[Endpoint],
     authorities: &Authorities,
-    asked: &Preamble,
+    new: &NewVersion,
     console: &Console,
 ) -> Result<bool, Failure> {
+    let asked = &change_of(new);
     let mut lacks_version = false;
     let mut notes = BTreeSet::new();
     let mut sequencers = BTreeSet::new();
@@ -107,7 +115,7 @@ pub(super) async fn check_replicas(
             notes.extend(check_sequencer(&url.endpoint, authorities, asked).await?);
         }
     }
-    if asked.again.is_some() {
+    if new.again.is_some() {
         notes.insert("warning: state that the program holds only in memory is lost".to_owned());
     }
     if !console.is_json() {
@@ -120,7 +128,7 @@ pub(super) async fn check_replicas(
 pub(super) async fn check_sequencer(
     endpoint: &Endpoint,
     authorities: &Authorities,
-    asked: &Preamble,
+    asked: &ProfileChange,
 ) -> Result<Vec<String>, Failure> {
     let Ok(report) = status::fetch_sequencer(authorities, endpoint).await else {
         return Ok(unchecked(endpoint, asked).into_iter().collect());
@@ -129,7 +137,7 @@ pub(super) async fn check_sequencer(
 }
 
 /// A member that is down must not block a deployment, so this is only a warning.
-fn unchecked(member: &Endpoint, asked: &Preamble) -> Option<String> {
+fn unchecked(member: &Endpoint, asked: &ProfileChange) -> Option<String> {
     may_be_unknown(asked).then(|| {
         format!(
             "warning: {member} cannot be reached, so its release may not know this edition; \
@@ -139,14 +147,14 @@ fn unchecked(member: &Endpoint, asked: &Preamble) -> Option<String> {
 }
 
 /// Whether a member of the previous release could not run a version with these rules.
-fn may_be_unknown(asked: &Preamble) -> bool {
-    asked.edition > Preamble::OFFERED_EDITION_MIN
+fn may_be_unknown(asked: &ProfileChange) -> bool {
+    asked.edition > Profile::OFFERED_EDITION_MIN
 }
 
 fn check(
     member: &Endpoint,
     rules: Option<ProgramRules>,
-    asked: &Preamble,
+    asked: &ProfileChange,
 ) -> Result<Vec<String>, Failure> {
     let Some(rules) = rules else { return Ok(Vec::new()) };
     if rules.edition_max < asked.edition {
@@ -154,7 +162,7 @@ fn check(
         return Err(Failure::failed("program-old-edition", message)
             .hint("upgrade all replicas and sequencers first"));
     }
-    let running = Preamble::of_names(&rules.agree).unwrap_or_default().edition;
+    let running = Profile::of_names(&rules.agree).unwrap_or_default().edition;
     let notes = rules.warnings.into_iter().map(|warning| match warning.code.as_str() {
         "program-old-folder-rules" if asked.folder => LAST_OLD_SWITCH.to_owned(),
         "program-old-edition" if asked.edition > running => {
@@ -192,7 +200,7 @@ mod tests {
         let address = socket.local_addr().unwrap().to_string();
         let member = parse_url(&format!("http://{address}")).unwrap().endpoint;
         for (edition, is_named) in [(0, false), (4, false), (5, true)] {
-            let asked = Preamble { edition, ..Preamble::of("app") };
+            let asked = ProfileChange { edition, ..ProfileChange::default() };
             let notes = check_sequencer(&member, &Authorities::of_system(), &asked).await.unwrap();
             assert_eq!(notes.concat().contains(&address), is_named);
         }

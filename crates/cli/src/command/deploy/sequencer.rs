@@ -14,7 +14,7 @@ use quorate_config::SequencerConfig;
 use quorate_gateway::{
     NewVersion, SequencerInstance, SequencerReport, SequencerStatus, StagedVersion,
 };
-use quorate_host::{DEPLOY_MISSING, program::Preamble};
+use quorate_host::DEPLOY_MISSING;
 use quorate_node::sign_version_with;
 use serde_json::json;
 use std::{
@@ -71,7 +71,7 @@ pub(super) async fn deploy(
     request.accept = true;
     sign_version_with(&mut request, &seal, config.policy.origin_text());
     let endpoint = listener(address)?;
-    let asked = Preamble::of(&request.run);
+    let asked = super::rules::change_of(&request);
     let notes = check_sequencer(&endpoint, &Authorities::of_system(), &asked).await?;
     notes.iter().filter(|_| !console.is_json()).for_each(|note| console.note(note));
     super::rules::warn_of_lost_files(std::slice::from_ref(&endpoint), &request, console).await;

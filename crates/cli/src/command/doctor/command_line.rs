@@ -3,7 +3,7 @@
 use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
 use quorate_host::{
     CallRules,
-    program::{DumpRules, Preamble, quote_for_shell},
+    program::{DumpRules, ProfileChange, quote_for_shell},
 };
 
 /// Returns the options of `quorate dev` and `quorate init`, quoted for a shell.
@@ -78,7 +78,7 @@ fn added_volumes(spec: &ProgramSpec) -> Vec<String> {
     let Some(ImageSpec { image, rules, .. }) = &spec.image else { return Vec::new() };
     // Beside a database, an image needs no volume.
     if rules.volumes.is_empty() && spec.further.is_empty() {
-        return vec![Preamble::NONE.to_owned()];
+        return vec![ProfileChange::NONE.to_owned()];
     }
     rules.volumes.difference(&image.declared_volumes(&[])).cloned().collect()
 }

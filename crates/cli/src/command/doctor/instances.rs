@@ -248,7 +248,7 @@ impl Launcher {
     ) -> ProgramPlan {
         // Replicas set these two themselves, or not at all.
         let variables = MACHINE_VARIABLES.iter().filter(|it| {
-            !["GOMAXPROCS", "HOSTNAME"].contains(&it.0) || spec.rules().mechanisms.is_none()
+            !["GOMAXPROCS", "HOSTNAME"].contains(&it.0) || spec.rules().mechanisms.is_empty()
         });
         // These files are not stored, so the working copy links to their large folders.
         let open = if spec.root.is_some() && spec.image.is_none() {
@@ -260,7 +260,7 @@ impl Launcher {
         let images = images.map(|spec| (spec.rules.name.clone(), spec.image.archive.path.clone()));
         let scripts = spec.scripts.values().filter(|script| !script.is_built_in());
         ProgramPlan {
-            command: spec.rules().join(&spec.run),
+            command: spec.rules().join(&spec.run).into(),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
             root: spec.root.as_ref().map(|root| root.path.clone()),

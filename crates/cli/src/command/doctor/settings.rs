@@ -67,7 +67,7 @@ impl Settings {
     /// Adds mechanisms that build on the tracer. Returns whether any is new.
     pub(super) fn add_mechanisms(&mut self, wanted: &BTreeSet<Mechanism>) -> bool {
         let Service::Managed(spec) = &mut self.service else { return false };
-        let present = spec.rules().mechanisms.unwrap_or_default();
+        let present = spec.rules().mechanisms;
         let new: BTreeSet<_> = wanted.difference(&present).copied().filter(is_offered).collect();
         if new.is_empty() || !present.contains(&Mechanism::Trace) {
             return false;

@@ -258,7 +258,7 @@ async fn exchange_in(edition: u8, secret: Option<u8>) -> (String, Response) {
     let reply = "HTTP/1.1 303 See Other\r\nlocation: /caf\u{e9}\r\ncontent-length: 0\r\n\r\n";
     let fake = FakeInstance::start(move |_, _| Behaviour::Reply(reply.into())).await;
     let mut instance = instance_of(&fake, rules_v2());
-    let rules = crate::program::Preamble { edition, ..crate::program::Preamble::NEWEST };
+    let rules = crate::program::Profile { edition, ..crate::program::Profile::NEWEST };
     let secret =
         secret.map(|byte| crate::agreed::ProgramSecret { secret: [byte; 32], hash_seed: 0 });
     instance.version = VersionRules::of(&rules, secret).unwrap();

@@ -31,7 +31,7 @@ pub(crate) enum Holes {
 }
 
 impl Holes {
-    /// Decides for a program with this behaviour, and holes of this size that would be filled at `to`.
+    /// Decides for a program, and for holes of this size that would be filled at `to`.
     pub(crate) fn decide(behaviour: Behaviour, bytes: u64, to: &Path) -> Self {
         if behaviour.hides_holes || bytes > 0 && bytes > Room::of(to).bytes / COPIES {
             Self::Keep

@@ -1,7 +1,6 @@
 //! Names the scripts that dump a version's databases. Deployments inherit each of them.
 
-use super::preamble::Preamble;
-use crate::text::parse_digest;
+use crate::{program::ProfileChange, text::parse_digest};
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -12,12 +11,12 @@ const ENTRIES_PREFIX: &str = "entries-";
 /// Without its own interval, a version is dumped at every tenth checkpoint.
 const CHECKPOINTS_PER_DUMP: u64 = 10;
 
-/// The part of a [`Preamble`] that says how and when its files are dumped.
+/// The part of a [`Profile`] that says how and when its files are dumped.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DumpRules {
     /// The hash of each image's script, in hex. The program's own has the name [`Self::OWN`]. In a
-    /// request for a version, [`Preamble::NONE`] removes a script, and under that name all.
+    /// request for a version, [`ProfileChange::NONE`] removes a script, and under that name all.
     pub scripts: BTreeMap<String, String>,
     /// The entries between dumps.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -34,11 +33,11 @@ impl DumpRules {
     pub fn inherit(asked: Option<Self>, last: Option<Self>) -> Option<Self> {
         let asked = asked.unwrap_or_default();
         let mut rules = last.unwrap_or_default();
-        if asked.scripts.get(Self::OWN).is_some_and(|hash| hash == Preamble::NONE) {
+        if asked.scripts.get(Self::OWN).is_some_and(|hash| hash == ProfileChange::NONE) {
             rules.scripts.clear();
         }
         rules.scripts.extend(asked.scripts);
-        rules.scripts.retain(|_name, hash| hash != Preamble::NONE);
+        rules.scripts.retain(|_name, hash| hash != ProfileChange::NONE);
         rules.entries = asked.entries.or(rules.entries);
         (!rules.scripts.is_empty() || asked.entries.is_some()).then_some(rules)
     }
@@ -96,11 +95,12 @@ impl DumpRules {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::Profile;
 
     fn rules(names: &str) -> Option<DumpRules> {
         let names = names.replace('A', &"a".repeat(64)).replace('B', &"b".repeat(64));
         let names = Vec::from_iter(names.split_whitespace().map(|name| format!("{PREFIX}{name}")));
-        let rules = Preamble::of_names(&names).unwrap();
+        let rules = Profile::of_names(&names).unwrap();
         assert_eq!(rules.names(), names);
         rules.dump
     }

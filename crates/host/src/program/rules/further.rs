@@ -1,7 +1,7 @@
 //! Names the images that run beside a version's own. Deployments inherit each of them.
 
-use super::{preamble::Preamble, volumes::ImageRules};
-use crate::text::parse_digest;
+use super::{profile::Profile, volumes::ImageRules};
+use crate::{program::ProfileChange, text::parse_digest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ const RUN_BYTES_MAX: usize = 4 << 10;
 pub struct FurtherImage {
     /// The host name that leads to it.
     pub name: String,
-    /// Its ID, in hex. In a request for a version, [`Preamble::NONE`] removes the image, and an
+    /// Its ID, in hex. In a request for a version, [`ProfileChange::NONE`] removes the image, and an
     /// empty text keeps it.
     pub id: String,
     /// The absolute paths of the folders that hold its state.
@@ -52,7 +52,7 @@ impl FurtherImage {
             image.volumes.extend(volumes);
             image.run = run.or(image.run.take()).filter(|words| !words.is_empty());
         }
-        all.retain(|image| image.id != Preamble::NONE);
+        all.retain(|image| image.id != ProfileChange::NONE);
         let position = |image: &Self| {
             asked.iter().position(|other| other.name == image.name && !other.id.is_empty())
         };
@@ -121,7 +121,7 @@ impl FurtherImage {
     }
 }
 
-impl Preamble {
+impl Profile {
     /// Returns the rules under which one of the version's further images runs.
     pub(crate) fn of_further(&self, image: &FurtherImage, port: Option<u16>) -> Self {
         let root = Some(image.id.clone());
@@ -142,8 +142,8 @@ mod tests {
     fn images(names: &str) -> Vec<FurtherImage> {
         let names = names.replace("=1", &format!("={}", "1".repeat(64)));
         let names = Vec::from_iter(names.split_whitespace().map(|name| format!("{PREFIX}{name}")));
-        let rules = Preamble::of_names(&names).unwrap();
-        assert_eq!(Preamble::of_names(&rules.names()).as_ref(), Ok(&rules));
+        let rules = Profile::of_names(&names).unwrap();
+        assert_eq!(Profile::of_names(&rules.names()).as_ref(), Ok(&rules));
         rules.with
     }
 

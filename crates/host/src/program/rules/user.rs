@@ -2,7 +2,7 @@
 //!
 //! From edition 4 on, an image's users exist in the tracer. For the kernel, it stays this one.
 
-use crate::program::{FilesError, Mechanism, Preamble, files::file_times};
+use crate::program::{FilesError, Mechanism, Profile, files::file_times};
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use std::{io, os::unix::fs::MetadataExt as _, path::Path};
@@ -50,7 +50,7 @@ pub(crate) struct ImageUser {
     pub(crate) groups: Vec<u32>,
 }
 
-impl Preamble {
+impl Profile {
     /// Checks that the program could use a folder. As the agreed user, a superuser loses its rights
     /// over other users' folders.
     pub fn check_folder(&self, folder: &Path) -> Result<(), FilesError> {

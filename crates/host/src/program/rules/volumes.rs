@@ -1,6 +1,7 @@
 //! What a version adds to its image. Deployments inherit each part.
 
-use super::{preamble::Preamble, user::AGREED_ID};
+use super::user::AGREED_ID;
+use crate::program::ProfileChange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ const VOLUMES_MAX: usize = 32;
 const VOLUME_BYTES_MAX: usize = 255;
 const USER_BYTES_MAX: usize = 65;
 
-/// The part of a [`Preamble`] that makes its root an image.
+/// The part of a [`Profile`] that makes its root an image.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImageRules {
@@ -19,10 +20,10 @@ pub struct ImageRules {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// The absolute paths of the folders that hold the state. In a request for a version,
-    /// [`Preamble::NONE`] among them says that it may have none.
+    /// [`ProfileChange::NONE`] among them says that it may have none.
     pub volumes: BTreeSet<String>,
     /// The user of the first process, unless it is the image's. In a request for a version,
-    /// [`Preamble::NONE`] returns to that.
+    /// [`ProfileChange::NONE`] returns to that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }
@@ -54,8 +55,8 @@ impl ImageRules {
     pub fn inheriting(mut self, last: Option<&Self>) -> Result<Self, String> {
         self.port = self.port.or(last.and_then(|last| last.port));
         let user = self.user.or(last.and_then(|last| last.user.clone()));
-        self.user = user.filter(|user| user != Preamble::NONE);
-        let may_have_none = self.volumes.remove(Preamble::NONE) || last.is_some();
+        self.user = user.filter(|user| user != ProfileChange::NONE);
+        let may_have_none = self.volumes.remove(ProfileChange::NONE) || last.is_some();
         self.volumes.extend(last.into_iter().flat_map(|last| last.volumes.clone()));
         if self.volumes.is_empty() && !may_have_none {
             return Err(

@@ -39,7 +39,7 @@ impl ProgramPlan {
     pub(super) fn of_further(&self, name: &str, command: String) -> Self {
         let own_values = |agreed| AgreedValues { image: Some(name.to_owned()), ..agreed };
         Self {
-            command,
+            command: command.into(),
             home: files::further(&self.home).join(name),
             closed: [&self.closed[..], std::slice::from_ref(&self.home)].concat(),
             agreed: self.agreed.clone().map(own_values),
@@ -68,7 +68,7 @@ impl FurtherImages {
         exposed: &ExposedPorts,
     ) -> Result<(), ProgramError> {
         let plan = prepared.part.plan.clone();
-        let ports = ProgramPorts::claim(&plan.rules(), false);
+        let ports = ProgramPorts::claim(plan.rules(), false);
         let ports = ports.map_err(|error| plan.start_error(&error))?;
         let ports = ports.sharing(exposed, &prepared.part.exposed);
         let real_ports = ports.own_exposed.clone();

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
     program::{
-        Author, DumpRules, DumpScript, FilesError, Mechanism, Preamble, ProgramError, ProgramPlan,
+        Author, DumpRules, DumpScript, FilesError, Mechanism, Profile, ProgramError, ProgramPlan,
         clock_file::ClockFile,
         files,
         messages::{GuardMessage, TimerPaths, TracedProgram},
@@ -184,7 +184,7 @@ impl Part {
             }
             (None, None) => plan.line().to_owned(),
         };
-        let mut command = plan.load_modules(&plan.rules(), &line)?;
+        let mut command = plan.load_modules(plan.rules(), &line)?;
         if let Some((script, _verb)) = &self.script {
             let modules = files::agreed(&plan.home);
             fs::create_dir_all(&modules)
@@ -258,7 +258,7 @@ impl PreparedPart {
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast =
             is_traced && behaviour.has_clock_file && !rules.has(Mechanism::FixedAddresses);
-        let clock_file = is_fast.then(|| ClockFile::create(&rules)).and_then(Result::ok);
+        let clock_file = is_fast.then(|| ClockFile::create(rules)).and_then(Result::ok);
         let has_library =
             clock_file.is_some() && behaviour.has_library && preload::write(&plan.home).is_ok();
         let system_watch = match &plan.system {
@@ -323,7 +323,7 @@ impl PreparedPart {
         let mut command = Command::from(role.command()?);
         command
             .env_clear()
-            .envs(environment::variables(plan.seen_home(), port, &plan.rules()))
+            .envs(environment::variables(plan.seen_home(), port, plan.rules()))
             .envs(self.command.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(files::work(&plan.home))
@@ -339,7 +339,7 @@ impl PreparedPart {
 
 impl ProgramPlan {
     /// Writes the modules for the agreed values, and makes a command line load them.
-    fn load_modules(&self, rules: &Preamble, line: &str) -> Result<PreparedCommand, ProgramError> {
+    fn load_modules(&self, rules: &Profile, line: &str) -> Result<PreparedCommand, ProgramError> {
         let Some(agreed) = &self.agreed else {
             return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
         };
@@ -387,7 +387,7 @@ impl ProgramPlan {
         TracedProgram {
             gate_port: self.gate_port,
             is_sealed: self.author == Author::Rehearser,
-            own_ports: rules.own_ports.clone().unwrap_or_default(),
+            own_ports: rules.own_ports.clone(),
             names_root: rules.root.is_some() && behaviour.names_root,
             behaviour,
             edits_go: rules.has(Mechanism::Go),

@@ -4,7 +4,7 @@
 
 use crate::{
     listener::{self, Listener, TCP, UDP},
-    program::{Mechanism, Notice, NoticeBoard, Preamble, descendants::process_tree, port_range},
+    program::{Mechanism, Notice, NoticeBoard, Profile, descendants::process_tree, port_range},
 };
 use quorate_client::Endpoint;
 use std::{cell::LazyCell, collections::BTreeSet, fs, time::Duration};
@@ -12,7 +12,7 @@ use std::{cell::LazyCell, collections::BTreeSet, fs, time::Duration};
 const EXTERNAL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Returns a notice for each such port of the processes below a guard. `port` gets the requests.
-pub(crate) fn open_ports(guard: i32, port: u16, rules: &Preamble) -> BTreeSet<Notice> {
+pub(crate) fn open_ports(guard: i32, port: u16, rules: &Profile) -> BTreeSet<Notice> {
     let is_traced = rules.has(Mechanism::Trace);
     let own = LazyCell::new(|| sockets_below(guard));
     let mut found = BTreeSet::new();
@@ -29,7 +29,7 @@ pub(crate) fn open_ports(guard: i32, port: u16, rules: &Preamble) -> BTreeSet<No
     let ephemeral = port_range();
     for datagrams in listener::list(UDP, None).into_iter().filter(Listener::is_reachable) {
         let number = datagrams.address.port();
-        let is_named = rules.own_ports.as_ref().is_some_and(|ports| ports.contains(&number));
+        let is_named = rules.own_ports.contains(&number);
         let is_tied = is_named && datagrams.device.is_none();
         if !is_tied && !ephemeral.contains(&number) && own.contains(&datagrams.inode) {
             found.insert(Notice::Reachable(Some(number)));

@@ -3,7 +3,7 @@
 use super::{Program, part::Part, timeline::with_timers};
 use crate::{
     program::{
-        DumpRules, FilesError, Preamble, ProgramError, ProgramPlan, ScriptFailure, files,
+        DumpRules, FilesError, Profile, ProgramError, ProgramPlan, ScriptFailure, files,
         port::ProgramPorts,
         sandbox::{NOT_CONFINED, stop::Stopped},
         versions::{ProgramVersions, image::further::remove_others},
@@ -38,7 +38,7 @@ impl ProgramPlan {
 impl Program {
     /// Fills the program's folder, and lets the `next` version's scripts replace its files with a
     /// dump.
-    pub(crate) async fn save_dump(&mut self, next: &Preamble) -> Result<(), ProgramError> {
+    pub(crate) async fn save_dump(&mut self, next: &Profile) -> Result<(), ProgramError> {
         let parts = self.prepare().await?;
         self.run_scripts(&parts, &next.dump.clone().unwrap_or_default(), "save").await?;
         let names = next.further_names();
@@ -83,7 +83,7 @@ impl Program {
         let run = part.with_script(script, verb);
         let prepare = move |plan: &ProgramPlan| Ok((run.prepare()?, plan.script_timeout()));
         let (mut prepared, limit) = self.in_background(prepare).await?;
-        let ports = ProgramPorts::claim(&self.plan.rules(), false);
+        let ports = ProgramPorts::claim(self.plan.rules(), false);
         let ports = ports.map_err(|error| self.plan.start_error(&error))?;
         let file_times = self.plan.watch_times(self.plan.start_time());
         let timeline = self.plan.timeline();

@@ -1,11 +1,11 @@
 //! The limit on open files that every program has, from edition 3 on. Operators' own limits differ,
 //! and a program that reaches its limit answers differently.
 
-use crate::program::{Preamble, ProgramError, rules::preamble::AGREED_DESCRIPTORS};
+use crate::program::{Profile, ProgramError, rules::profile::AGREED_DESCRIPTORS};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 
-impl Preamble {
+impl Profile {
     /// Returns the program's limit, unless it inherits one.
     pub(crate) fn descriptors(&self) -> Option<u64> {
         self.behaviour().limits_descriptors.then_some(AGREED_DESCRIPTORS)
@@ -36,8 +36,7 @@ mod tests {
 
     #[test]
     fn only_edition_3_refuses_a_machine_with_a_lower_limit() {
-        let check =
-            |edition, limit| Preamble { edition, ..Preamble::NEWEST }.check_hard_limit(limit);
+        let check = |edition, limit| Profile { edition, ..Profile::NEWEST }.check_hard_limit(limit);
         assert_eq!(check(3, 4_096).unwrap_err().code(), "descriptors-few");
         assert!(check(3, AGREED_DESCRIPTORS).is_ok() && check(2, 4_096).is_ok());
     }

@@ -1,7 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{Preamble, files};
+use crate::program::{Profile, files};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -47,7 +47,7 @@ const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 const ROOT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns all variables for a program with this private folder and port.
-pub(crate) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsString, OsString)> {
+pub(crate) fn variables(home: &Path, port: u16, rules: &Profile) -> Vec<(OsString, OsString)> {
     let mut all: Vec<(OsString, OsString)> =
         FIXED.iter().map(|(name, value)| (name.into(), value.into())).collect();
     if rules.behaviour().rounds_equally {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn no_variable_is_set_twice_and_folders_are_private() {
-        let all = variables(Path::new("/private"), 9000, &Preamble::NEWEST);
+        let all = variables(Path::new("/private"), 9000, &Profile::NEWEST);
         let mut names: Vec<_> = all.iter().map(|(name, _)| name.clone()).collect();
         names.sort();
         names.dedup();

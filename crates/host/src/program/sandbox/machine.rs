@@ -2,7 +2,7 @@
 
 use super::Probe;
 use crate::program::{
-    FilesError, KernelFeatures, Mechanism, Preamble, ProgramError, files, threads,
+    FilesError, KernelFeatures, Mechanism, Profile, ProgramError, files, threads,
     versions::ProgramVersions,
 };
 use quorate_system::locked;
@@ -11,11 +11,11 @@ use std::{collections::BTreeMap, fs, io, sync::Mutex};
 impl Mechanism {
     /// Checks that this machine offers the mechanism. The first call takes a few milliseconds.
     pub fn check(self) -> Result<(), ProgramError> {
-        self.check_for(&Preamble::NEWEST)
+        self.check_for(&Profile::NEWEST)
     }
 
     /// Like [`Self::check`], for a version with these rules.
-    pub fn check_for(self, rules: &Preamble) -> Result<(), ProgramError> {
+    pub fn check_for(self, rules: &Profile) -> Result<(), ProgramError> {
         static REFUSALS: Mutex<BTreeMap<(Mechanism, bool), Option<String>>> =
             Mutex::new(BTreeMap::new());
         let maps_user = self == Self::Namespaces && rules.behaviour().maps_user;
@@ -48,7 +48,7 @@ impl Mechanism {
     }
 }
 
-impl Preamble {
+impl Profile {
     /// Whether a program with these rules has the mechanisms that a rehearsal needs.
     pub(crate) fn can_be_sealed(&self) -> bool {
         self.has(Mechanism::Trace) && self.has(Mechanism::Namespaces)
@@ -67,7 +67,7 @@ impl Preamble {
     /// Checks that this machine offers all mechanisms, and enough descriptors.
     pub fn check_machine(&self) -> Result<(), ProgramError> {
         self.check_descriptors()?;
-        self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_for(self))
+        self.mechanisms.iter().try_for_each(|mechanism| mechanism.check_for(self))
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
     spare::StoreSpare,
     start::KeptState,
 };
-use crate::program::{DumpRules, FilesError, Preamble, ProgramPlan, files::ROOTS};
+use crate::program::{DumpRules, FilesError, Profile, ProgramPlan, files::ROOTS};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::{
     files::{make_folder, rename, sync_parent},
@@ -82,7 +82,7 @@ impl KeptStates {
 
     /// Returns the version that has written the files at a point, if they are due, and the rules
     /// with the scripts that dump them.
-    pub(crate) fn due_at(&self, start: &StartPoint) -> Option<(Digest, Preamble)> {
+    pub(crate) fn due_at(&self, start: &StartPoint) -> Option<(Digest, Profile)> {
         let kept = start.kept.as_ref()?;
         let writer = kept.shipped?;
         let is_due = kept.form == Form::Due || kept.form == Form::Files && writer != start.version;

@@ -8,7 +8,7 @@ use super::{
     retire::lock_folder,
 };
 use crate::program::{
-    FilesError, Preamble, ProgramPlan,
+    FilesError, Profile, ProgramPlan,
     files::{self, copy_all, copy_entry, is_same, list_files},
     plan::InheritedFiles,
     versions::linked,
@@ -53,7 +53,7 @@ impl InheritedFiles {
         home: &Path,
         new_files: &Path,
         time: Option<SystemTime>,
-        rules: Preamble,
+        rules: &Profile,
     ) -> Result<(), FilesError> {
         let _lock = lock_folder(&self.kept)?;
         let spare = files::spare(home);
@@ -76,7 +76,7 @@ impl InheritedFiles {
         home: &Path,
         new_files: &Path,
         time: Option<SystemTime>,
-        rules: Preamble,
+        rules: &Profile,
     ) -> Result<(), FilesError> {
         if let Some(index) = FolderIndex::read(&self.kept).map_err(FilesError::at(&self.kept))? {
             return index

@@ -16,7 +16,7 @@ use super::{
     start::KeptState,
 };
 use crate::program::{
-    Author, DumpRules, FilesError, NoticeBoard, Preamble, ProgramPlan,
+    Author, DumpRules, FilesError, NoticeBoard, Profile, ProgramPlan,
     files::{self, ROOTS},
     versions::image::adopted::AdoptedFolder,
 };
@@ -108,7 +108,7 @@ impl ScratchFiles {
 
     /// Returns the version that has written the saved files, if the switch to `new` dumps them, and
     /// the rules with the scripts for that.
-    pub(crate) fn due_for(&self, new: Digest, asks_dump: bool) -> Option<(Digest, Preamble)> {
+    pub(crate) fn due_for(&self, new: Digest, asks_dump: bool) -> Option<(Digest, Profile)> {
         let mut next = StartPoint { version: new, ..self.saved.clone() };
         let kept = next.kept.as_mut()?;
         if asks_dump && kept.form == Form::Files {

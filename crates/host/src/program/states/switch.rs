@@ -11,7 +11,7 @@ use super::{
     stamps::HashCache,
 };
 use crate::program::{
-    FilesError, Preamble,
+    FilesError, Profile,
     files::{self, ROOTS},
 };
 use quorate_system::{
@@ -179,7 +179,7 @@ impl KeptStates {
         start: &StartPoint,
     ) -> io::Result<()> {
         let version = self.versions().folder(&start.version);
-        let rules = Preamble::of(&fs::read_to_string(version.join("line"))?);
+        let rules = Profile::of(&fs::read_to_string(version.join("line"))?);
         let behaviour = rules.behaviour();
         if !behaviour.preserves_folder {
             return Ok(());

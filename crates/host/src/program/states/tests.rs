@@ -1,6 +1,6 @@
 use super::*;
 use crate::program::{
-    Preamble, ProgramPlan,
+    Profile, ProgramPlan,
     files::{self, PYTHON_CACHE, copy_all, list_files},
     store_folder::UNFINISHED_PREFIX,
 };
@@ -20,7 +20,7 @@ const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 /// Returns the plan of a program whose files and data are in this folder.
 fn plan_in(folder: &Path) -> ProgramPlan {
     ProgramPlan {
-        command: "run".to_owned(),
+        command: "run".to_owned().into(),
         number: 0,
         files: Some(folder.join("shop")),
         root: None,
@@ -79,7 +79,7 @@ impl Fixture {
         let base = self.states.start_point(&self.plan).unwrap();
         let plan = self.states.plan(&base, &self.plan).unwrap();
         plan.create_folder(None).unwrap();
-        (base, plan.command)
+        (base, plan.command.to_string())
     }
 
     /// Returns the name and the text of each file in the working directory.
@@ -230,7 +230,7 @@ fn a_missing_version_that_the_configuration_supplies_replaces_the_old_files() {
 fn a_deployment_sets_the_interval_and_later_ones_inherit_it() {
     let Fixture { states, folder: _folder, .. } = Fixture::new(&[]);
     let deploy = |line: &str, checkpoint_entries, decided: &[Digest]| {
-        let command = Preamble { checkpoint_entries, ..Preamble::NEWEST }.join(line);
+        let command = Profile { checkpoint_entries, ..Profile::NEWEST }.join(line);
         states.versions().add_deployed(&command, None, decided).map(|(version, _)| version)
     };
     let mut decided = Vec::new();
@@ -269,7 +269,7 @@ pub(super) fn kept(states: &KeptStates) -> (u64, String) {
 /// A replica with a program of some edition.
 pub(super) fn replica(edition: u8) -> Fixture {
     let mut fixture = Fixture::new(&[("app", "1")]);
-    fixture.plan.command = Preamble { edition, ..Preamble::NEWEST }.join("run");
+    fixture.plan.command = Profile { edition, ..Profile::NEWEST }.join("run").into();
     fixture
 }
 

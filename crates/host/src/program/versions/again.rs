@@ -1,11 +1,11 @@
 //! Copies a version under another hash. Deploying the copy is a checkpoint on demand.
 
 use super::{ProgramVersions, hash_files, hash_version};
-use crate::program::{FilesError, Preamble};
+use crate::program::{FilesError, Profile};
 use quorate_types::Digest;
 use std::{fs, io};
 
-/// The values of [`Preamble::again`].
+/// The values of [`Profile::again`].
 pub(super) const AGAIN: [Option<bool>; 3] = [None, Some(true), Some(false)];
 
 impl ProgramVersions {
@@ -14,12 +14,12 @@ impl ProgramVersions {
         let folder = self.folder(version);
         let command = fs::read_to_string(folder.join("line"))?;
         let files = folder.join("files");
-        let (rules, line) = Preamble::split(&command).map_err(io::Error::other)?;
+        let (rules, line) = Profile::split(&command).map_err(io::Error::other)?;
         let listed = hash_files(&rules, &files, &files)?;
         if hash_version(&command, &listed)? != *version {
             return Err(io::Error::other("the version's files changed after its deployment"));
         }
-        let commands = AGAIN.map(|again| Preamble { again, ..rules.clone() }.join(line));
+        let commands = AGAIN.map(|again| Profile { again, ..rules.clone() }.join(line));
         commands
             .into_iter()
             .map(|command| Ok((hash_version(&command, &listed)?, command)))
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn two_copies_take_turns_and_every_replica_can_derive_them() {
-        for rules in [Preamble::default(), Preamble::NEWEST] {
+        for rules in [Profile::default(), Profile::NEWEST] {
             let [own, peer, empty] = [(); 3].map(|()| Fixture::new(&[("app", "one")]));
             let [first, _] = [&own, &peer].map(|replica| replica.add(&rules.join("run")));
             own.states.versions().set_readiness(&first, None, Some(7)).unwrap();

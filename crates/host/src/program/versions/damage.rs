@@ -2,7 +2,7 @@
 
 use super::{ProgramVersions, hash_files, hash_version};
 use crate::program::{
-    FilesError, Preamble, parse_digest,
+    FilesError, Profile, parse_digest,
     store_folder::{damage_warning, shows_damage},
 };
 use quorate_gateway::ProgramWarning;
@@ -25,11 +25,11 @@ impl ProgramVersions {
         let folder = self.folder(version);
         let command = fs::read_to_string(folder.join("line"))?;
         let files = folder.join("files");
-        let matches = |rules: &Preamble| -> io::Result<bool> {
+        let matches = |rules: &Profile| -> io::Result<bool> {
             Ok(hash_version(&command, &hash_files(rules, &files, &files)?)? == *version)
         };
         // A later release may have stored it, with rules that this one cannot read.
-        Ok(matches(&Preamble::of(&command))? || matches(&Preamble::NEWEST)?)
+        Ok(matches(&Profile::of(&command))? || matches(&Profile::NEWEST)?)
     }
 
     /// Makes the next start of a version unpack its roots again.
@@ -69,7 +69,7 @@ mod tests {
         let fixture = Fixture::new(&[("app", "100")]);
         let versions = fixture.states.versions();
         for damage in damages {
-            let version = fixture.add(&Preamble::NEWEST.join("run"));
+            let version = fixture.add(&Profile::NEWEST.join("run"));
             assert_eq!(versions.set_damaged_version_aside(&version), Ok(false));
             damage(&versions.folder(&version)).unwrap();
             assert_eq!(versions.set_damaged_version_aside(&version), Ok(true));

@@ -2,7 +2,7 @@
 
 use super::{FIRST_FILE, ProgramVersions, Unhashed, hash_files, hash_version};
 use crate::program::{
-    FilesError, Preamble, ProgramPlan,
+    FilesError, Profile, ProgramPlan,
     files::{copy_files, remove},
 };
 use quorate_replica::instance::FIRST_INDEX;
@@ -37,7 +37,7 @@ impl VersionHashes {
     }
 
     fn of_copy(command: &str, copy: &Path, from: &Path) -> io::Result<Self> {
-        let listed = hash_files(&Preamble::of(command), copy, from)?;
+        let listed = hash_files(&Profile::of(command), copy, from)?;
         Ok(Self { version: hash_version(command, &listed)?, files: hash_version("", &listed)? })
     }
 }
@@ -71,8 +71,8 @@ impl ProgramVersions {
             return Ok(known);
         }
         let path = self.path().join(FIRST_FILE);
-        let (version, _) =
-            self.add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.clone()))?;
+        let (version, _) = self
+            .add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.to_string()))?;
         // After damage, the original may have been edited since it executed the log.
         if let Some(known) = known
             && self.store.damaged_names().next().is_some()
@@ -148,8 +148,8 @@ mod tests {
     fn a_member_without_a_first_version_stores_none_and_takes_the_name_that_it_gets() {
         let fixture = Fixture::new(&[]);
         let versions = fixture.states.versions();
-        let command = Preamble::NEWEST.join("");
-        let plan = ProgramPlan { command, files: None, ..fixture.plan.clone() };
+        let command = Profile::NEWEST.join("");
+        let plan = ProgramPlan { command: command.into(), files: None, ..fixture.plan.clone() };
         assert_eq!(fixture.states.first_version(&plan), Ok(UNKNOWN_FIRST));
         assert!(versions.all().is_empty());
         let first = fixture.add("run");
@@ -157,7 +157,7 @@ mod tests {
             versions.name_first(&named).unwrap();
             assert_eq!(fixture.states.first_version(&plan), Ok(first));
         }
-        assert_eq!(versions.first_plan(&plan).command, "run");
+        assert_eq!(&*versions.first_plan(&plan).command, "run");
         let ready = Readiness { output: Some("up".to_owned()), wait_ms: 7 };
         versions.adopt_defaults(&first, &ready).unwrap();
         assert_eq!(versions.offered_readiness(Some(&fixture.add("next")), &plan.readiness), ready);

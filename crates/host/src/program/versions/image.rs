@@ -35,7 +35,7 @@ pub(crate) use volumes::Volume;
 
 use super::{ProgramVersions, root::Layout};
 use crate::program::{
-    FilesError, Image, ImageConfig, ImageRules, Preamble,
+    FilesError, Image, ImageConfig, ImageRules, Profile,
     descendants::has_signal,
     files::{self, ROOTS},
     rules::{mechanism::AGREED_HOME, user::ImageUser},
@@ -228,7 +228,7 @@ impl ImageStart {
     /// Returns the start of a version whose image is unpacked, or `None` if it has no image.
     pub(crate) fn of(
         store: &ProgramVersions,
-        rules: &Preamble,
+        rules: &Profile,
         line: &str,
     ) -> Result<Option<Self>, FilesError> {
         let records_volumes = rules.behaviour().records_volumes;

@@ -8,7 +8,7 @@ use super::{
         further::{FurtherStart, check_ports},
     },
 };
-use crate::program::{DumpScript, FilesError, Preamble, ProgramPlan, RootId};
+use crate::program::{DumpScript, FilesError, Profile, ProgramPlan, RootId};
 use quorate_types::Digest;
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -52,7 +52,7 @@ impl ProgramVersions {
         &self,
         command: &str,
     ) -> Result<PreparedInputs, FilesError> {
-        let (rules, line) = Preamble::split(command).unwrap_or_default();
+        let (rules, line) = Profile::split(command).unwrap_or_default();
         rules.unpacked_root().into_iter().try_for_each(|root| self.roots().unpack(root))?;
         let image = ImageStart::of(self, &rules, line)?;
         let further = rules.with.iter().map(|further| FurtherStart::of(self, &rules, further));

@@ -4,7 +4,7 @@
 //! replaces, such as a raised edition or a new volume.
 
 use super::{ProgramVersions, hash_files, rules::find_missing};
-use crate::program::{FilesError, Preamble};
+use crate::program::{FilesError, Profile, ProfileChange};
 use quorate_types::Digest;
 use std::{fs, io};
 
@@ -62,12 +62,13 @@ impl ProgramVersions {
         if !self.contains(other) {
             // A new member lacks old versions, but may find the rules that give their hash.
             let known = Vec::from_iter(self.all().iter().filter_map(|known| self.rules_of(known)));
-            return Ok(find_missing(&[other], (&rules, &known), &line, &files, None)?.is_some());
+            let same = ProfileChange::split(&rules.join("")).map_err(io::Error::other)?.0;
+            return Ok(find_missing(&[other], (&same, &known), &line, &files, None)?.is_some());
         }
         let (other_rules, other_line) = self.rules_and_line(other)?;
         let has_image = rules.image.is_some();
         let has_same_root = rules.root == other_rules.root;
-        let user_of = |rules: &Preamble| rules.image.as_ref().and_then(|image| image.user.clone());
+        let user_of = |rules: &Profile| rules.image.as_ref().and_then(|image| image.user.clone());
         let has_same_settings = rules.env_file == other_rules.env_file
             && rules.with == other_rules.with
             && user_of(&rules) == user_of(&other_rules);
@@ -79,18 +80,18 @@ impl ProgramVersions {
             return Ok(false);
         }
         // Older rules hash fewer of a version's entries.
-        let common = Preamble {
+        let common = Profile {
             folder: rules.folder && other_rules.folder,
             contained: rules.contained && other_rules.contained,
-            ..Preamble::default()
+            ..Profile::default()
         };
         let other_files = self.folder(other).join("files");
         Ok(hash_files(&common, &files, &files)? == hash_files(&common, &other_files, &other_files)?)
     }
 
-    fn rules_and_line(&self, version: &Digest) -> io::Result<(Preamble, String)> {
+    fn rules_and_line(&self, version: &Digest) -> io::Result<(Profile, String)> {
         let command = fs::read_to_string(self.folder(version).join("line"))?;
-        let (rules, line) = Preamble::split(&command).map_err(io::Error::other)?;
+        let (rules, line) = Profile::split(&command).map_err(io::Error::other)?;
         Ok((rules, line.to_owned()))
     }
 }
@@ -104,9 +105,9 @@ mod tests {
     fn add(fixture: &Fixture, version: &str) -> Digest {
         let version = version.replace("AA", &"a".repeat(64)).replace("BB", &"b".repeat(64));
         let words = Vec::from_iter(version.split(' ').map(str::to_owned));
-        let rules = Preamble::of_names(&words[2..]).unwrap();
+        let rules = Profile::of_names(&words[2..]).unwrap();
         fixture.write(&[("app", &words[1])]);
-        fixture.add(&Preamble { folder: true, contained: true, ..rules }.join(&words[0]))
+        fixture.add(&Profile { folder: true, contained: true, ..rules }.join(&words[0]))
     }
 
     #[test]

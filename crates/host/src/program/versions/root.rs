@@ -40,7 +40,7 @@ pub(crate) use lookup::{Found, Lookup};
 pub(crate) use owners::ImageOwners;
 
 use crate::{
-    program::{FilesError, Preamble, files::hash_file},
+    program::{FilesError, Profile, files::hash_file},
     text::parse_digest,
 };
 use entries::{BYTES_MAX, refuse};
@@ -208,7 +208,7 @@ fn split_pin(name: &Path) -> io::Result<(&Path, Option<Digest>)> {
     }
 }
 
-impl Preamble {
+impl Profile {
     /// Returns the name of the version's root.
     #[must_use]
     pub fn root_id(&self) -> Option<RootId> {

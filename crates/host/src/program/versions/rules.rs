@@ -1,7 +1,7 @@
 //! Decides which rules a deployed version gets.
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
-use crate::program::{DumpRules, FilesError, FurtherImage, ImageRules, Mechanism, Preamble};
+use crate::program::{FilesError, Mechanism, Profile, ProfileChange};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 
@@ -9,15 +9,15 @@ use std::{fs, io, path::Path};
 #[derive(Clone, Debug, Default)]
 pub struct Hints {
     /// The rules that they name. These need not be true, because a version's hash must match.
-    pub rules: Vec<Preamble>,
+    pub rules: Vec<Profile>,
     /// A version that f + 1 of them have accepted. It inherits from the missing one.
     pub accepted: Option<Digest>,
 }
 
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
-    pub fn rules_of(&self, version: &Digest) -> Option<Preamble> {
-        fs::read_to_string(self.folder(version).join("line")).ok().map(|it| Preamble::of(&it))
+    pub fn rules_of(&self, version: &Digest) -> Option<Profile> {
+        fs::read_to_string(self.folder(version).join("line")).ok().map(|it| Profile::of(&it))
     }
 
     /// Returns a version's entries between checkpoints: 0 for none, or `None` if it is missing.
@@ -58,7 +58,7 @@ impl ProgramVersions {
             self.prepare_inputs(&command).and(Ok(command)).map_err(io::Error::other)
         };
         let (version, is_new) = self.add_as(files, Unhashed::Keep, |copy| {
-            let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
+            let (asked, line) = ProfileChange::split(command).map_err(std::io::Error::other)?;
             let earlier = self.stored_first().into_iter().chain(decided.iter().copied());
             let earlier: Vec<_> = earlier.filter_map(|it| self.rules_of(&it)).collect();
             let missing: Vec<_> = decided.iter().filter(|it| !self.contains(it)).collect();
@@ -73,7 +73,8 @@ impl ProgramVersions {
                     return unpack(found);
                 }
             }
-            let rules = Preamble::inherit(asked, &earlier)?;
+            let rules = Profile::after(&earlier).apply(&asked).map_err(FilesError::Options);
+            let rules = rules.map_err(io::Error::other)?;
             let command = unpack(rules.join(line))?;
             // A root that was decided must stay available, whatever it holds.
             if let Some(root) = rules.root_id()
@@ -87,69 +88,10 @@ impl ProgramVersions {
     }
 }
 
-impl Preamble {
-    /// Returns the rules of a deployment that follows the `earlier` ones, oldest first.
-    fn inherit(asked: Self, earlier: &[Self]) -> io::Result<Self> {
-        let known = || earlier.iter().chain([&asked]);
-        // The edition must not depend on the build, or one deployment would get two hashes.
-        let edition = known().map(|rules| rules.edition).max().unwrap_or_default();
-        // Every release that knows `folder` knows `contained` too.
-        let has_folder = known().any(|rules| rules.folder);
-        let base = if has_folder { Self { edition, ..Self::NEWEST } } else { Self::default() };
-        let last = earlier.last().cloned().unwrap_or_default();
-        let image = next_image(&asked, &last).map_err(io::Error::other)?;
-        let (with, dump) = next_databases(&asked, &last).map_err(io::Error::other)?;
-        let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
-        let inherited_ports =
-            if mechanisms.contains(&Mechanism::Trace) { last.own_ports } else { None };
-        let checkpoint_entries = asked.checkpoint_entries.or(last.checkpoint_entries);
-        let volatile = asked.volatile.or(last.volatile).filter(|names| !names.is_empty());
-        let root = asked.root.or(last.root).filter(|root| root != Self::NONE);
-        let env_file = asked.env_file.or(last.env_file).filter(|hash| hash != Self::NONE);
-        let again = last.again;
-        let base = Self { checkpoint_entries, root, image, env_file, volatile, ..base };
-        let rules = Self { with, dump, again, ..base }
-            .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
-            .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
-        rules.check().map_err(FilesError::Options).map_err(io::Error::other).and(Ok(rules))
-    }
-}
-
-/// Returns what a deployment adds to its image, if it has one.
-fn next_image(asked: &Preamble, last: &Preamble) -> Result<Option<ImageRules>, FilesError> {
-    let rules = match asked.image.clone() {
-        Some(rules) => {
-            // An application may keep everything in its database.
-            let none = (!asked.with.is_empty()).then(ImageRules::default);
-            rules.inheriting(last.image.as_ref().or(none.as_ref())).map(Some)
-        }
-        None if last.image.is_some() && asked.root.is_none() => {
-            Err("an image runs; pass --image again, or end it with --root FILE or --root none"
-                .into())
-        }
-        None => Ok(None),
-    };
-    rules.map_err(FilesError::Options)
-}
-
-/// Returns a deployment's further images, and the scripts. An image takes its script with it.
-fn next_databases(
-    asked: &Preamble,
-    last: &Preamble,
-) -> Result<(Vec<FurtherImage>, Option<DumpRules>), FilesError> {
-    let with = FurtherImage::inherit(&asked.with, &last.with).map_err(FilesError::Options)?;
-    let mut inherited = last.dump.clone();
-    if let Some(DumpRules { scripts, .. }) = &mut inherited {
-        let stays = |name: &String| with.iter().any(|image| image.name == *name);
-        scripts.retain(|name, _hash| name == DumpRules::OWN || stays(name));
-    }
-    Ok((with, DumpRules::inherit(asked.dump.clone(), inherited)))
-}
-
 /// Returns the command line with the rules under which these files are a missing version.
 pub(super) fn find_missing(
     missing: &[&Digest],
-    (asked, stored): (&Preamble, &[Preamble]),
+    (asked, stored): (&ProfileChange, &[Profile]),
     line: &str,
     copy: &Path,
     from: Option<&Path>,
@@ -157,19 +99,20 @@ pub(super) fn find_missing(
     if missing.is_empty() {
         return Ok(None);
     }
-    let none = Preamble::default();
-    let mut known = [stored, &[asked.clone(), none.clone()]].concat();
+    let none = Profile::default();
+    let named = asked.named();
+    let mut known = [stored, &[named.clone(), none.clone()]].concat();
     // An image is never inherited, but its volumes and its port are.
     for rules in &mut known {
-        rules.image = next_image(asked, rules).unwrap_or_default();
-        (rules.with, rules.dump) = next_databases(asked, rules).unwrap_or_default();
+        rules.image = asked.next_image(rules).unwrap_or_default();
+        (rules.with, rules.dump) = asked.next_databases(rules).unwrap_or_default();
         if asked.image.is_some() {
-            rules.root.clone_from(&asked.root);
+            rules.root.clone_from(&named.root);
         }
     }
-    let oldest = [none.clone(), Preamble { folder: true, ..none }];
+    let oldest = [none.clone(), Profile { folder: true, ..none }];
     let editions =
-        (0..=Preamble::NEWEST.edition).map(|edition| Preamble { edition, ..Preamble::NEWEST });
+        (0..=Profile::NEWEST.edition).map(|edition| Profile { edition, ..Profile::NEWEST });
     for base in editions.rev().chain(oldest) {
         let files = hash_files(&base, copy, from.unwrap_or(copy))?;
         let mut all: Vec<_> = Mechanism::combinations()
@@ -188,7 +131,7 @@ pub(super) fn find_missing(
         all = vary(&all, &known, |rules| &mut rules.dump);
         all.retain(|rules| rules.check().is_ok());
         for again in AGAIN {
-            for command in all.iter().map(|rules| Preamble { again, ..rules.clone() }.join(line)) {
+            for command in all.iter().map(|rules| Profile { again, ..rules.clone() }.join(line)) {
                 if missing.contains(&&hash_version(&command, &files)?) {
                     return Ok(Some(command));
                 }
@@ -200,10 +143,10 @@ pub(super) fn find_missing(
 
 /// Combines each of these rules with each value that one key has in the `known` ones.
 fn vary<T: Clone + Eq>(
-    all: &[Preamble],
-    known: &[Preamble],
-    key: fn(&mut Preamble) -> &mut T,
-) -> Vec<Preamble> {
+    all: &[Profile],
+    known: &[Profile],
+    key: fn(&mut Profile) -> &mut T,
+) -> Vec<Profile> {
     let mut values = Vec::new();
     let mut varied = Vec::new();
     for value in known.iter().map(|rules| key(&mut rules.clone()).clone()) {
@@ -223,15 +166,19 @@ mod tests {
     use super::*;
     use crate::program::states::tests::Fixture;
 
-    fn rules(names: &str) -> Preamble {
+    fn rules(names: &str) -> Profile {
         let names = names.replace("HASH", &"a".repeat(64));
-        Preamble::of_names(&Vec::from_iter(names.split_whitespace().map(str::to_owned))).unwrap()
+        Profile::of_names(&Vec::from_iter(names.split_whitespace().map(str::to_owned))).unwrap()
+    }
+
+    fn inherit(asked: &str, earlier: &[Profile]) -> Result<Profile, String> {
+        Profile::after(earlier).apply(&ProfileChange::split(&rules(asked).join("")).unwrap().0)
     }
 
     #[test]
     fn a_hint_finds_the_options_that_a_missing_version_has_inherited() {
         let [peer, own] = [(); 2].map(|()| Fixture::new(&[("app", "three")]));
-        let supply = |rules: &Preamble, hints: &[Preamble]| {
+        let supply = |rules: &Profile, hints: &[Profile]| {
             let decided = peer.add(&rules.join("run"));
             let hints = &Hints { rules: hints.to_vec(), accepted: None };
             let added = own.states.versions().add_with_hints(
@@ -242,8 +189,8 @@ mod tests {
             );
             added.map(|(version, _is_new)| version == decided)
         };
-        let inherited = Preamble { checkpoint_entries: Some(77), ..Preamble::NEWEST };
-        let false_hint = Preamble { checkpoint_entries: Some(78), ..Preamble::NEWEST };
+        let inherited = Profile { checkpoint_entries: Some(77), ..Profile::NEWEST };
+        let false_hint = Profile { checkpoint_entries: Some(78), ..Profile::NEWEST };
         assert_eq!(supply(&inherited, std::slice::from_ref(&false_hint)), Ok(false));
         assert_eq!(supply(&inherited, &[false_hint, inherited.clone()]), Ok(true));
 
@@ -298,10 +245,10 @@ mod tests {
             }
         };
         let hashes = SEQUENCES.map(|sequence| {
-            let mut all = vec![Preamble::of(&command(&sequence[0]))];
+            let mut all = vec![Profile::of(&command(&sequence[0]))];
             for request in sequence[1..].iter().map(command) {
-                let (asked, _line) = Preamble::split(&request).unwrap();
-                all.push(Preamble::inherit(asked, &all).unwrap());
+                let (asked, _line) = ProfileChange::split(&request).unwrap();
+                all.push(Profile::after(&all).apply(&asked).unwrap());
             }
             let lines = String::from_iter(all.iter().map(|rules| rules.join("run")));
             quorate_proof::sha256(lines.as_bytes()).to_string()[..8].to_owned()
@@ -333,16 +280,12 @@ mod tests {
             ),
         ] {
             let earlier = Vec::from_iter(earlier.iter().map(|names| rules(names)));
-            assert_eq!(
-                Preamble::inherit(rules(asked), &earlier).unwrap(),
-                rules(&expected),
-                "{asked}"
-            );
+            assert_eq!(inherit(asked, &earlier).unwrap(), rules(&expected), "{asked}");
         }
-        let last = Preamble { again: Some(true), checkpoint_entries: Some(10), ..rules(NEW) };
-        assert_eq!(Preamble::inherit(rules(""), std::slice::from_ref(&last)).unwrap(), last);
+        let last = Profile { again: Some(true), checkpoint_entries: Some(10), ..rules(NEW) };
+        assert_eq!(inherit("", std::slice::from_ref(&last)).unwrap(), last);
         for (asked, last) in [("", new("root-HASH image")), ("java", new(""))] {
-            assert!(Preamble::inherit(rules(asked), &[rules(&last)]).is_err(), "{asked}");
+            assert!(inherit(asked, &[rules(&last)]).is_err(), "{asked}");
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     linked::{self, LinkedFiles},
 };
 use crate::program::{
-    FilesError, Preamble,
+    FilesError, Profile,
     files::{LINKED, list_files, remove},
 };
 use quorate_types::Digest;
@@ -60,7 +60,7 @@ impl ProgramVersions {
 }
 
 /// Returns a link out of a version's files to something that it needs, and no hash covers.
-pub(super) fn find_unhashed_link(files: &Path, rules: &Preamble) -> io::Result<Option<PathBuf>> {
+pub(super) fn find_unhashed_link(files: &Path, rules: &Profile) -> io::Result<Option<PathBuf>> {
     let is_optional =
         |link: &Path| rules.contained && LINKED.iter().any(|name| link.ends_with(name));
     Ok(linked::outward_links(files)?.into_iter().find(|link| !is_optional(link)))
@@ -103,7 +103,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "true").unwrap();
         }
-        let command = Preamble { contained: true, ..Preamble::default() }.join("run");
+        let command = Profile { contained: true, ..Profile::default() }.join("run");
         let (version, _) = source.add(&command, Some(&home.join("app"))).unwrap();
         source.set_readiness(&version, Some("up".to_owned()), None).unwrap();
         fs::remove_dir_all(home.join("app")).unwrap();

@@ -11,7 +11,7 @@
 
 use super::ProgramVersions;
 use crate::{
-    program::{FilesError, Preamble, files::remove_written},
+    program::{FilesError, Profile, files::remove_written},
     text::parse_digest,
 };
 use quorate_system::files::{ignore_not_found, make_folder, rename, write};
@@ -91,11 +91,11 @@ impl ProgramVersions {
         sweep().map_err(FilesError::at(self.path()))
     }
 
-    fn all_rules(&self) -> io::Result<BTreeMap<Digest, Preamble>> {
+    fn all_rules(&self) -> io::Result<BTreeMap<Digest, Profile>> {
         let mut all = BTreeMap::new();
         for (version, folder) in hashed_entries(self.path())? {
             let line = fs::read_to_string(folder.join("line"))?;
-            all.insert(version, Preamble::split(&line).map_err(io::Error::other)?.0);
+            all.insert(version, Profile::split(&line).map_err(io::Error::other)?.0);
         }
         Ok(all)
     }
@@ -142,7 +142,7 @@ impl ProgramVersions {
         Ok(overdue)
     }
 
-    fn delete_inputs_besides<'a>(&self, all: impl Iterator<Item = &'a Preamble>) -> io::Result<()> {
+    fn delete_inputs_besides<'a>(&self, all: impl Iterator<Item = &'a Profile>) -> io::Result<()> {
         let mut named = BTreeSet::new();
         for rules in all {
             named.extend(rules.root_ids().flat_map(|root| root.stored_names()));
@@ -190,7 +190,7 @@ mod tests {
         let variables = EnvFile::read(&path).unwrap();
         fixture.states.versions().add_env_file(&variables.hash(), &variables).unwrap();
         let env_file = Some(variables.hash().to_string());
-        fixture.add(&Preamble { env_file, ..Preamble::NEWEST }.join("run"))
+        fixture.add(&Profile { env_file, ..Profile::NEWEST }.join("run"))
     }
 
     fn sweep(fixture: &Fixture, needed: &[Digest], now: u64) -> Vec<Digest> {

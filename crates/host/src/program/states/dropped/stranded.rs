@@ -91,7 +91,7 @@ pub(crate) struct StrandedFiles(BTreeSet<PathBuf>);
 impl StrandedFiles {
     /// Looks at the folder of the program that has started with this plan.
     pub(crate) fn of(plan: &ProgramPlan) -> Self {
-        let Some(image) = plan.rules().image else { return Self::default() };
+        let Some(image) = &plan.rules().image else { return Self::default() };
         let length = |path: PathBuf| path.symlink_metadata().ok().map(|file| file.len());
         // Requests wait for a start, so it compares no whole files.
         let is_written = |name: &PathBuf| {
@@ -100,11 +100,11 @@ impl StrandedFiles {
         };
         let has_further = !plan.rules().with.is_empty();
         let is_covered = |folder: &Path| {
-            is_in_volume(&image, folder) || has_further && folder == Path::new(FURTHER_FOLDER)
+            is_in_volume(image, folder) || has_further && folder == Path::new(FURTHER_FOLDER)
         };
         let in_work = Walk::new(&plan.home, ROOTS[0], |folder| !is_covered(folder));
         let in_work =
-            in_work.filter(is_written).map(|name| highest_outside(&image, &name).to_owned());
+            in_work.filter(is_written).map(|name| highest_outside(image, &name).to_owned());
         let in_home = Walk::new(&plan.home, ROOTS[1], |_folder| true);
         let in_home = in_home.filter_map(|name| Some(Path::new(HOME).join(name.iter().next()?)));
         Self(in_work.chain(in_home).take(FOUND_MAX).collect())

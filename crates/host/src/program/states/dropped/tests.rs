@@ -1,6 +1,6 @@
 use super::*;
 use crate::program::{
-    Preamble, files,
+    Profile, files,
     states::{NextState, tests::Fixture},
 };
 use quorate_gateway::Audience;
@@ -34,13 +34,13 @@ fn prepare(fixture: &Fixture, (rules, shipped): Version<'_>) -> String {
         write(source, name, text);
     }
     let names = Vec::from_iter(rules.split_whitespace().map(str::to_owned));
-    Preamble { image: Preamble::of_names(&names).unwrap().image, ..Preamble::NEWEST }.join("run")
+    Profile { image: Profile::of_names(&names).unwrap().image, ..Profile::NEWEST }.join("run")
 }
 
 /// Starts a version that writes some files. A name with `-` in front is deleted instead.
 fn run(version: Version<'_>, written: &str) -> (Fixture, Digest) {
     let mut fixture = Fixture::new(&[]);
-    fixture.plan.command = prepare(&fixture, version);
+    fixture.plan.command = prepare(&fixture, version).into();
     let Fixture { states, plan, .. } = &fixture;
     let start = states.start_point(plan).unwrap();
     states.plan(&start, plan).unwrap().create_folder(None).unwrap();

@@ -3,7 +3,7 @@ mod unusual;
 
 use super::*;
 use crate::program::{
-    Preamble,
+    Change, Profile, ProfileChange,
     files::file_times::FileTimes,
     report::status,
     states::{NextState, PackedState, StartPoint, kept_layer::KeptLayer, tests::Fixture},
@@ -30,13 +30,13 @@ struct Instance {
     times: FileTimes,
 }
 
-fn fixture(rules: Preamble) -> Fixture {
+fn fixture(rules: Profile) -> Fixture {
     let mut fixture = Fixture::new(&[("a", "0"), ("b", "1")]);
     for folder in ["d", "e"] {
         fs::create_dir(fixture.plan.files.as_ref().unwrap().join(folder)).unwrap();
     }
     fixture.write(&[("d/a", "2")]);
-    fixture.plan.command = rules.join("run");
+    fixture.plan.command = rules.join("run").into();
     fixture.states.open().unwrap();
     fixture
 }
@@ -77,7 +77,7 @@ impl Instance {
     /// Returns a replica or a sequencer that has fetched the newest state.
     fn fetched(&self, is_sequencer: bool) -> Self {
         let state = self.packed();
-        let other = fixture(self.fixture.plan.rules());
+        let other = fixture(self.fixture.plan.rules().clone());
         let bytes = self.fixture.states.read_part(&state, 0, state.bytes).unwrap();
         other.states.write_fetched_part(0, &bytes).unwrap();
         match is_sequencer {
@@ -120,7 +120,7 @@ impl Instance {
 
 /// Runs the same requests without checkpoints, with them, and from fetched states. Returns the
 /// first two answers that differ.
-fn first_difference(rules: Preamble, seed: u64) -> Option<[Vec<String>; 2]> {
+fn first_difference(rules: Profile, seed: u64) -> Option<[Vec<String>; 2]> {
     let [mut plain, mut kept, mut fetched] =
         [(); 3].map(|()| Instance::start(fixture(rules.clone()), 1));
     for now_s in 2..50 {
@@ -146,15 +146,15 @@ fn first_difference(rules: Preamble, seed: u64) -> Option<[Vec<String>; 2]> {
 #[test]
 fn no_program_can_tell_that_its_folder_was_kept_or_fetched() {
     for seed in 0..12 {
-        assert_eq!(first_difference(Preamble::NEWEST, seed), None, "seed {seed}");
+        assert_eq!(first_difference(Profile::NEWEST, seed), None, "seed {seed}");
     }
-    assert!(first_difference(Preamble::default(), 0).is_some());
+    assert!(first_difference(Profile::default(), 0).is_some());
 }
 
 #[test]
 fn times_and_the_modes_of_an_operators_files_do_not_change_the_hash() {
     let [one, other] = [(1, 0o600), (2, 0o664)].map(|(now_s, mode)| {
-        let fixture = fixture(Preamble::NEWEST);
+        let fixture = fixture(Profile::NEWEST);
         let shipped = fixture.plan.files.as_ref().unwrap().join("a");
         fs::set_permissions(shipped, Permissions::from_mode(mode)).unwrap();
         Instance::start(fixture, now_s).switch(5, None).packed()
@@ -164,7 +164,7 @@ fn times_and_the_modes_of_an_operators_files_do_not_change_the_hash() {
 
 #[test]
 fn a_deployment_keeps_deletions_and_dates_only_what_it_changes() {
-    let mut instance = Instance::start(fixture(Preamble::NEWEST), 1);
+    let mut instance = Instance::start(fixture(Profile::NEWEST), 1);
     let source = instance.fixture.plan.files.clone().unwrap();
     fs::remove_file(instance.path("work/a")).unwrap();
     fs::remove_file(source.join("a")).unwrap();
@@ -183,14 +183,14 @@ fn a_deployment_keeps_deletions_and_dates_only_what_it_changes() {
 
 #[test]
 fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
-    let instance = Instance::start(fixture(Preamble::default()), 1);
+    let instance = Instance::start(fixture(Profile::default()), 1);
     let states = instance.fixture.states.clone();
     let files = instance.fixture.plan.files.clone();
     let deploy = |line: &str, decided: &[Digest]| {
         states.versions().add_deployed(line, files.as_deref(), decided).unwrap().0
     };
     let old = deploy("old", &[]);
-    let opted = deploy(&Preamble::NEWEST.join("run"), &[]);
+    let opted = deploy(&Profile::NEWEST.join("run"), &[]);
     assert_eq!(
         status(states.versions(), Some(old), Audience::Public).warnings[0].code,
         "program-old-folder-rules"
@@ -202,11 +202,11 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     );
     assert_eq!(
         status(states.versions(), Some(deploy("later", &[opted])), Audience::Public).agree,
-        Preamble::NEWEST.names()
+        Profile::NEWEST.names()
     );
-    let traced = deploy(&Preamble::of_names(&["trace".into()]).unwrap().join("run"), &[opted]);
+    let traced = deploy(&Profile::of_names(&["trace".into()]).unwrap().join("run"), &[opted]);
     assert_eq!(deploy("run", &[opted, traced]), traced, "a version inherits the last mechanisms");
-    let none = Preamble { mechanisms: Some([].into()), ..Preamble::NEWEST };
+    let none = ProfileChange { mechanisms: Change::Remove, ..ProfileChange::default() };
     assert_eq!(deploy(&none.join("run"), &[traced]), opted);
     fs::remove_dir_all(states.versions().folder(&old)).unwrap();
     assert_eq!(deploy("old", &[old, opted]), old);
@@ -220,14 +220,14 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
 
 #[test]
 fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
-    let instance = Instance::start(fixture(Preamble { edition: 0, ..Preamble::NEWEST }), 1);
+    let instance = Instance::start(fixture(Profile { edition: 0, ..Profile::NEWEST }), 1);
     let states = &instance.fixture.states;
     let files = instance.fixture.plan.files.as_deref();
     let deploy = |line: &str, decided: &[Digest]| {
         states.versions().add_deployed(line, files, decided).unwrap().0
     };
     let old = deploy("next", &[]);
-    let raised = deploy(&Preamble::NEWEST.join("next"), &[]);
+    let raised = deploy(&Profile::NEWEST.join("next"), &[]);
     assert_eq!(
         status(states.versions(), Some(old), Audience::Public).agree,
         ["folder", "contained"]
@@ -246,12 +246,12 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
 
 #[test]
 fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
-    let instance = Instance::start(fixture(Preamble::default()), 1);
+    let instance = Instance::start(fixture(Profile::default()), 1);
     let states = &instance.fixture.states;
     let files = instance.fixture.plan.files.as_deref();
     let deploy = |names: &[&str], decided: &[Digest]| {
         let names: Vec<_> = ["folder"].iter().chain(names).map(|it| it.to_string()).collect();
-        let line = Preamble::of_names(&names).unwrap().join("next");
+        let line = Profile::of_names(&names).unwrap().join("next");
         states.versions().add_deployed(&line, files, decided).ok().map(|it| it.0)
     };
     assert_eq!(["trace", "edition-1"].map(|it| deploy(&[it, "own-port-6400"], &[])), [None; 2]);
@@ -267,7 +267,7 @@ fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
 
 #[test]
 fn a_checkpoint_and_a_failed_replay_patch_old_files_but_never_a_kept_one() {
-    let mut instance = Instance::start(fixture(Preamble::NEWEST), 1);
+    let mut instance = Instance::start(fixture(Profile::NEWEST), 1);
     // While they are open, no new file can get their inode numbers.
     let mut files = Vec::new();
     for next in 2..5 {

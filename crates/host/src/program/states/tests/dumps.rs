@@ -37,9 +37,9 @@ impl Member {
     fn open(folder: &Path) -> Self {
         let hash = DumpScript::named(Path::new("postgres")).unwrap().hash();
         let scripts = [(DumpRules::OWN.to_owned(), hash.to_string())].into();
-        let rules =
-            Preamble { dump: Some(DumpRules { scripts, entries: None }), ..Preamble::NEWEST };
-        let plan = ProgramPlan { command: rules.join("run"), files: None, ..plan_in(folder) };
+        let rules = Profile { dump: Some(DumpRules { scripts, entries: None }), ..Profile::NEWEST };
+        let plan =
+            ProgramPlan { command: rules.join("run").into(), files: None, ..plan_in(folder) };
         Self { states: KeptStates::beside(&plan.home), plan }
     }
 
@@ -167,7 +167,7 @@ fn a_version_that_gets_no_call_leaves_the_raw_files_to_the_next() {
     let folder = tempfile::tempdir().unwrap();
     let member = Member::due(folder.path(), "own");
     let Member { plan, states } = &member;
-    let plain = Preamble::NEWEST.join("run");
+    let plain = Profile::NEWEST.join("run");
     let (start, _dump) = member.start();
     let elsewhere = tempfile::tempdir().unwrap();
     let version = Member::open(elsewhere.path()).states.versions().add(&plain, None).unwrap().0;

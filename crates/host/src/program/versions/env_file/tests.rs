@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{Preamble, states::tests::Fixture};
+use crate::program::{Profile, ProfileChange, states::tests::Fixture};
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 use std::{fs, os::unix::fs::MetadataExt as _};
 
@@ -95,7 +95,7 @@ fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
     let store = own.states.versions();
     let hash = file.hash();
     let deploy = |env_file: Option<String>, decided: &[Digest]| {
-        let asked = Preamble { env_file, ..Preamble::NEWEST };
+        let asked = Profile { env_file, ..Profile::NEWEST };
         store.add_deployed(&asked.join("run"), None, decided).map(|(version, _)| version)
     };
     assert!(deploy(Some(hash.to_string()), &[]).unwrap_err().to_string().contains("--env-file"));
@@ -103,9 +103,9 @@ fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
     store.add_env_file(&hash, &file).unwrap();
     let version = deploy(Some(hash.to_string()), &[]).unwrap();
     assert_eq!(deploy(None, &[version]), Ok(version));
-    let without = deploy(Some(Preamble::NONE.to_owned()), &[version]).unwrap();
+    let without = deploy(Some(ProfileChange::NONE.to_owned()), &[version]).unwrap();
     assert_eq!(store.rules_of(&without).unwrap().env_file, None);
-    let older = Preamble { edition: 2, ..store.rules_of(&version).unwrap() };
+    let older = Profile { edition: 2, ..store.rules_of(&version).unwrap() };
     assert!(older.check().unwrap_err().contains("edition 3"));
 
     store.copy_versions_to(backup.states.versions()).unwrap();

@@ -9,7 +9,7 @@ use super::{
     volumes::create_folder,
 };
 use crate::program::{
-    FilesError, Preamble,
+    FilesError, Profile,
     files::{self, Holes, copy_entry_with},
 };
 use quorate_system::files::{ignore_not_found, short};
@@ -40,7 +40,7 @@ impl ProgramVersions {
         Ok(has_image && !self.derive(next)?)
     }
 
-    /// Adds such volumes to the `work` of the program in `home`, if the version `next` adopts files.
+    /// Adds such volumes to the program's `work` in `home`, if the version `next` adopts files.
     pub(in crate::program) fn adopt_files(
         &self,
         home: &Path,
@@ -76,7 +76,7 @@ impl ProgramVersions {
 }
 
 /// Returns the volumes of one of a version's images.
-fn volumes_of(rules: &Preamble, name: &str) -> BTreeSet<String> {
+fn volumes_of(rules: &Profile, name: &str) -> BTreeSet<String> {
     let own = rules.image.iter().filter(|_image| name.is_empty()).map(|image| &image.volumes);
     let further = rules.with.iter().filter(|image| image.name == name).map(|image| &image.volumes);
     own.chain(further).flatten().cloned().collect()
@@ -123,7 +123,7 @@ impl<'a> Adoption<'a> {
         Ok(adopted)
     }
 
-    /// Returns `false` if the program has written nothing there, or the state has other files there.
+    /// Returns `false` if the program has written nothing there, or the state has other files.
     fn adopt(&self, volume: &Volume) -> io::Result<bool> {
         let mut folder = View::root(&self.changes, &self.image.root);
         for name in &volume.target {

@@ -2,7 +2,7 @@
 
 use super::Volume;
 use crate::program::{
-    Image, ImageRules, Preamble,
+    Image, ImageRules, ProfileChange,
     rules::volumes::{is_reserved, plain},
     versions::root::{Found, Lookup as _},
 };
@@ -13,8 +13,8 @@ impl ImageRules {
     pub fn asked(image: &Image, port: Option<u16>, named: &[String]) -> Result<Self, String> {
         let mut volumes = image.declared_volumes(named);
         for path in named {
-            if path.eq_ignore_ascii_case(Preamble::NONE) {
-                volumes.insert(Preamble::NONE.to_owned());
+            if path.eq_ignore_ascii_case(ProfileChange::NONE) {
+                volumes.insert(ProfileChange::NONE.to_owned());
             } else {
                 volumes.insert(Self::plain_volume(path)?);
             }

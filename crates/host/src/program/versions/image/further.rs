@@ -11,7 +11,7 @@
 
 use super::{ImageStart, volumes::create_folder, words};
 use crate::program::{
-    FilesError, FurtherImage, Image, Preamble, RootId, files, parse_digest,
+    FilesError, FurtherImage, Image, Profile, RootId, files, parse_digest,
     versions::ProgramVersions,
 };
 use quorate_types::Digest;
@@ -44,7 +44,7 @@ impl FurtherStart {
     /// Unpacks a stored image, if that is needed.
     pub(crate) fn of(
         store: &ProgramVersions,
-        version: &Preamble,
+        version: &Profile,
         further: &FurtherImage,
     ) -> Result<Self, FilesError> {
         let name = further.name.clone();

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    program::{Mechanism, versions::root::image::tests::Built},
+    program::{Mechanism, ProfileChange, versions::root::image::tests::Built},
     text::quote_for_shell,
 };
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
@@ -23,9 +23,9 @@ fn asked(image: &Image, port: Option<u16>, volumes: &[&str]) -> Result<ImageRule
     ImageRules::asked(image, port, &Vec::from_iter(volumes.iter().map(|&path| path.into())))
 }
 
-fn preamble(image: &Image, rules: ImageRules) -> Preamble {
+fn preamble(image: &Image, rules: ImageRules) -> Profile {
     let root = Some(image.archive.id.hash().to_string());
-    Preamble { root, image: Some(rules), ..Preamble::NEWEST }
+    Profile { root, image: Some(rules), ..Profile::NEWEST }
         .with(Mechanism::DEFAULT.into(), Vec::new())
 }
 
@@ -40,7 +40,7 @@ fn a_start_follows_the_configuration() {
     built.unpack_as(&image, Layout::Container);
     assert_eq!(image.line(Some("a 'b c'")).unwrap(), r#"["/start","a","b c"]"#);
     let rules = preamble(&image, asked(&image, None, &["/Logs//"]).unwrap());
-    assert_eq!(Preamble::of_names(&rules.names()).as_ref(), Ok(&rules));
+    assert_eq!(Profile::of_names(&rules.names()).as_ref(), Ok(&rules));
     let start =
         ImageStart::of(&built.store(), &rules, &image.line(None).unwrap()).unwrap().unwrap();
     assert_eq!(start.command.words, ["/start", "serve", "{port}"]);
@@ -83,8 +83,8 @@ fn the_user_option_is_inherited_and_1000_keeps_the_user_of_edition_3() {
     let deploy = |user: Option<&str>, edition, decided: &[Digest]| {
         let asked = asked(&image, Some(80), &["none"]).unwrap();
         let rules = preamble(&image, ImageRules { user: user.map(str::to_owned), ..asked });
-        assert_eq!(Preamble::of_names(&rules.names()).as_ref(), Ok(&rules));
-        let command = Preamble { edition, ..rules }.join(&image.line(None).unwrap());
+        assert_eq!(Profile::of_names(&rules.names()).as_ref(), Ok(&rules));
+        let command = Profile { edition, ..rules }.join(&image.line(None).unwrap());
         let added = store.add_deployed(&command, None, decided);
         added.map(|(version, _is_new)| version).map_err(|error| error.to_string())
     };
@@ -141,7 +141,7 @@ fn options_that_do_not_fit_are_refused_with_the_remedy() {
     for (run, cause) in [(None, "no command"), (Some("a && b"), "sh -c"), (Some("'a"), "quote")] {
         assert!(image.line(run).unwrap_err().to_string().contains(cause), "{cause}");
     }
-    let untraced = Preamble { mechanisms: None, ..preamble(&image, ImageRules::default()) };
+    let untraced = Profile { mechanisms: [].into(), ..preamble(&image, ImageRules::default()) };
     assert!(untraced.check().unwrap_err().contains("--image needs"));
 }
 
@@ -173,7 +173,8 @@ fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
     assert!(refusal.to_string().contains("\".git\""), "{refusal}");
     let refusal = store.add_deployed("run", None, &[second]).unwrap_err();
     assert!(refusal.to_string().contains("pass --image again"), "{refusal}");
-    let ended = Preamble { root: Some(Preamble::NONE.into()), ..Preamble::default() }.join("run");
+    let ended =
+        Profile { root: Some(ProfileChange::NONE.into()), ..Profile::default() }.join("run");
     assert_eq!(rules_of(store.add_deployed(&ended, None, &[second]).unwrap().0), Value::Null);
 }
 
@@ -192,7 +193,7 @@ fn check_filling(edition: u8) {
     built.unpack(&image);
     let fill = |volumes: &[&str], is_deployed| {
         let rules =
-            Preamble { edition, ..preamble(&image, asked(&image, Some(80), volumes).unwrap()) };
+            Profile { edition, ..preamble(&image, asked(&image, Some(80), volumes).unwrap()) };
         ImageStart::of(&built.store(), &rules, r#"["a"]"#)?.unwrap().fill_volumes(
             home,
             None,

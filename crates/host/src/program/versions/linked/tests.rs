@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{Preamble, versions::ProgramVersions};
+use crate::program::{Profile, versions::ProgramVersions};
 
 /// Writes a release whose package says `word`, and whose machine is `machine`.
 fn release(word: &str, machine: &str) -> tempfile::TempDir {
@@ -36,7 +36,7 @@ fn store(top: &Path, name: &str) -> ProgramVersions {
 fn a_version_outlives_its_release_folder_and_the_store_that_it_was_copied_from() {
     let top = tempfile::tempdir().unwrap();
     let source = release("one", "a");
-    let line = Preamble::NEWEST.join("run");
+    let line = Profile::NEWEST.join("run");
     let portable = top.path().join("portable");
     let [first, second] = ["first", "second"].map(|it| store(top.path(), it));
     let (version, _) = first.add(&line, Some(&source.path().join("app"))).unwrap();
@@ -59,7 +59,7 @@ fn a_version_outlives_its_release_folder_and_the_store_that_it_was_copied_from()
 fn only_packages_are_hashed_and_deploying_again_never_swaps_the_rest() {
     let top = tempfile::tempdir().unwrap();
     let versions = store(top.path(), "data");
-    for (rules, hashes) in [(Preamble::NEWEST, true), (Preamble::default(), false)] {
+    for (rules, hashes) in [(Profile::NEWEST, true), (Profile::default(), false)] {
         let add = |it: &tempfile::TempDir| {
             versions.add_deployed(&rules.join("run"), Some(&it.path().join("app")), &[]).unwrap().0
         };

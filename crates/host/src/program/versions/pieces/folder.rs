@@ -9,7 +9,7 @@
 
 use super::Segment;
 use crate::program::{
-    Preamble,
+    Profile,
     files::list_entries,
     versions::{
         linked::{self, LinkedFiles},
@@ -65,7 +65,7 @@ fn pack_entry(path: &Path) -> io::Result<Packed> {
 
 /// Describes the stream of a stored version, unless that needs more than its hash covers.
 pub(super) fn list(version: &Path) -> io::Result<Result<Vec<Segment>, NoOffer>> {
-    let rules = Preamble::of(&fs::read_to_string(version.join("line"))?);
+    let rules = Profile::of(&fs::read_to_string(version.join("line"))?);
     let files = version.join("files");
     if untrusted::find_unhashed_link(&files, &rules)?.is_some() {
         return Ok(Err(NoOffer::Unhashed));
@@ -153,7 +153,7 @@ pub(super) fn unpack(from: &mut impl Read, to: &Path) -> io::Result<()> {
 /// Checks an unpacked version as an audit would, and points its links at its `destination`.
 pub(super) fn check(unpacked: &Path, version: &Digest, destination: &Path) -> io::Result<()> {
     let line = fs::read_to_string(unpacked.join("line"))?;
-    let (rules, _line) = Preamble::split(&line).map_err(io::Error::other)?;
+    let (rules, _line) = Profile::split(&line).map_err(io::Error::other)?;
     let files = unpacked.join("files");
     if let Some(link) = untrusted::find_unhashed_link(&files, &rules)? {
         return Err(untrusted::unhashed(&link));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{DumpRules, Preamble, RootArchive, states::tests::Fixture};
+use crate::program::{DumpRules, Profile, RootArchive, states::tests::Fixture};
 use std::{os::unix::fs::PermissionsExt as _, time::Duration};
 
 const FILES: [(&str, &str); 5] = [
@@ -62,11 +62,11 @@ fn a_version_arrives_piece_by_piece_and_only_with_what_its_hash_covers() {
     from.add_env_file(&variables.hash(), &variables).unwrap();
     from.add_script(&script).unwrap();
     let scripts = [(DumpRules::OWN.to_owned(), script.hash().to_string())].into();
-    let rules = Preamble {
+    let rules = Profile {
         root: Some(root.id.hash().to_string()),
         env_file: Some(variables.hash().to_string()),
         dump: Some(DumpRules { scripts, entries: None }),
-        ..Preamble::NEWEST
+        ..Profile::NEWEST
     };
     let version = source.add(&rules.join("run"));
 
@@ -93,7 +93,7 @@ fn a_version_arrives_piece_by_piece_and_only_with_what_its_hash_covers() {
 fn members_offer_equal_bytes_whatever_their_paths_and_local_files() {
     let local = [("__pycache__/a.pyc", "1"), ("node_modules/.cache/b", "2"), (".git/c", "3")];
     let [one, other] = [fixture(&FILES), fixture(&[&FILES[..], &local].concat())].map(|member| {
-        let version = member.add(&Preamble::NEWEST.join("run"));
+        let version = member.add(&Profile::NEWEST.join("run"));
         read_all(&member.states.versions().open_piece(&folder_of(version)).unwrap())
     });
     assert_eq!(one, other);
@@ -105,7 +105,7 @@ fn no_piece_is_offered_that_a_version_does_not_name_or_that_would_not_run() {
     let native = [("node_modules/a/binding.gyp", ""), ("node_modules/a/build/a.node", "")];
     for files in [&[("env/pyvenv.cfg", "")][..], &native] {
         let member = fixture(files);
-        let name = folder_of(member.add(&Preamble::NEWEST.join("run")));
+        let name = folder_of(member.add(&Profile::NEWEST.join("run")));
         assert_eq!(member.states.versions().open_piece(&name).err(), Some(NoOffer::Unhashed));
     }
     let member = fixture(&FILES);
@@ -123,7 +123,7 @@ fn no_piece_is_offered_that_a_version_does_not_name_or_that_would_not_run() {
 #[test]
 fn other_bytes_than_were_offered_are_not_unpacked_and_a_longer_own_wait_stays() {
     let source = fixture(&FILES);
-    let name = folder_of(source.add(&Preamble::NEWEST.join("run")));
+    let name = folder_of(source.add(&Profile::NEWEST.join("run")));
     let piece = source.states.versions().open_piece(&name).unwrap();
     let fetcher = fixture(&[]);
     let to = fetcher.states.versions();
@@ -142,7 +142,7 @@ fn other_bytes_than_were_offered_are_not_unpacked_and_a_longer_own_wait_stays() 
 #[test]
 fn no_changed_or_truncated_stream_stores_another_version_or_writes_outside() {
     let source = fixture(&FILES[..3]);
-    let name = folder_of(source.add(&Preamble::NEWEST.join("run")));
+    let name = folder_of(source.add(&Profile::NEWEST.join("run")));
     let whole = read_all(&source.states.versions().open_piece(&name).unwrap());
     let fetcher = fixture(&[]);
     let to = fetcher.states.versions();

@@ -2,7 +2,7 @@
 //! finds the files that its version had.
 
 use super::RootId;
-use crate::program::{ImageRules, Preamble};
+use crate::program::{ImageRules, Profile};
 use quorate_proof::sha256;
 use quorate_types::Digest;
 
@@ -46,7 +46,7 @@ impl RootId {
     }
 }
 
-impl Preamble {
+impl Profile {
     /// Returns all of the version's roots, in their layouts.
     pub(super) fn unpacked_roots(&self) -> impl Iterator<Item = UnpackedRoot> {
         let further = self.with.iter().map(|image| self.of_further(image, None).unpacked_root());

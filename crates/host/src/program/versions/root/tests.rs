@@ -1,5 +1,5 @@
 use super::*;
-use crate::program::{Mechanism, Preamble, states::tests::Fixture};
+use crate::program::{Mechanism, Profile, ProfileChange, states::tests::Fixture};
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 use std::{fs, os::unix::fs::MetadataExt as _};
 use tar::EntryType::{self, Char, Directory, GNULongName, Link, Regular, Symlink};
@@ -140,7 +140,7 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     let store = own.states.versions();
     let hash = id.hash();
     let deploy = |root: Option<String>, mechanisms: &[Mechanism], decided: &[Digest]| {
-        let asked = Preamble { root, ..Preamble::NEWEST }
+        let asked = Profile { root, ..Profile::NEWEST }
             .with(mechanisms.iter().copied().collect(), Vec::new());
         store.add_deployed(&asked.join("run"), None, decided).map(|(version, _)| version)
     };
@@ -158,7 +158,7 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     let version = deploy(named(), &Mechanism::DEFAULT, &[]).unwrap();
     assert!(store.roots().folder(&hash).join("bin/sh").exists());
     assert_eq!(deploy(None, &[], &[version]), Ok(version));
-    let without = deploy(Some(Preamble::NONE.to_owned()), &[], &[version]).unwrap();
+    let without = deploy(Some(ProfileChange::NONE.to_owned()), &[], &[version]).unwrap();
     assert_eq!(store.rules_of(&without).unwrap().root, None);
 
     store.copy_versions_to(backup.states.versions()).unwrap();
@@ -185,7 +185,7 @@ fn a_root_for_another_processor_is_not_deployed_but_opens_once_it_is_decided() {
     let entries = [(Regular, "usr/bin/dash", &*for_s390), (Symlink, "bin/sh", "/usr/bin/dash")];
     fs::write(file.path(), pack(&entries)).unwrap();
     let RootArchive { path, id } = RootArchive::read(file.path()).unwrap();
-    let command = Preamble { root: Some(id.hash().to_string()), ..Preamble::NEWEST }
+    let command = Profile { root: Some(id.hash().to_string()), ..Profile::NEWEST }
         .with(Mechanism::DEFAULT.into(), Vec::new())
         .join("run");
     [&own, &late]
@@ -209,7 +209,7 @@ fn the_files_of_a_replaced_root_go_at_the_next_switch_unless_it_is_deployed_agai
         fs::write(file.path(), pack(&[(Regular, "bin/sh", text)])).unwrap();
         let RootArchive { path, id } = RootArchive::read(file.path()).unwrap();
         store.roots().add(id, &path).unwrap();
-        let rules = Preamble { root: Some(id.hash().to_string()), ..Preamble::NEWEST }
+        let rules = Profile { root: Some(id.hash().to_string()), ..Profile::NEWEST }
             .with(Mechanism::DEFAULT.into(), Vec::new());
         (store.add_deployed(&rules.join("run"), None, &[]).unwrap().0, id)
     };

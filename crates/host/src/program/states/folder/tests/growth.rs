@@ -27,7 +27,7 @@ impl Instance {
 }
 
 fn started() -> Instance {
-    Instance::start(fixture(Preamble::NEWEST), 1)
+    Instance::start(fixture(Profile::NEWEST), 1)
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn a_folder_stays_while_its_state_is_announced_or_a_backup_reads_it() {
     let store = instance.fixture.states.clone();
     let instance = instance.keep(3).keep(4);
     assert_eq!(["kept-2", "kept-3"].map(|name| instance.stored(name).exists()), [true, false]);
-    let other = fixture(Preamble::NEWEST);
+    let other = fixture(Profile::NEWEST);
     other.states.install(&instance.read_state(&state).unwrap()).unwrap();
     assert_eq!(Instance::start(other, 2).text("work/c"), "2");
 
@@ -205,7 +205,7 @@ fn silent_damage_is_found_and_its_state_is_discarded_if_a_vouched_one_exists() {
 #[test]
 fn the_hash_of_each_edition_covers_every_byte_before_the_times() {
     for (edition, magic) in [(1, b"quorate-instance-state/2"), (2, b"quorate-instance-state/3")] {
-        let instance = Instance::start(fixture(Preamble { edition, ..Preamble::NEWEST }), 1);
+        let instance = Instance::start(fixture(Profile { edition, ..Profile::NEWEST }), 1);
         symlink("c", instance.path("work/link")).unwrap();
         let instance = instance.keep(2);
         let state = instance.packed();

@@ -7,7 +7,7 @@ use std::{fs::File, os::unix::fs::FileExt as _};
 
 /// Returns an instance after several checkpoints, and one that has fetched the last of them.
 fn kept_and_fetched(edition: u8, write: impl Fn(&Instance)) -> [Instance; 2] {
-    let mut instance = Instance::start(fixture(Preamble { edition, ..Preamble::NEWEST }), 1);
+    let mut instance = Instance::start(fixture(Profile { edition, ..Profile::NEWEST }), 1);
     write(&instance);
     for next in 2..6 {
         instance.times.begin_request(Duration::from_secs(next));

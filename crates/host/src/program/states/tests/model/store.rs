@@ -1,7 +1,7 @@
 //! The files of one member, and the steps that change them.
 
 use crate::program::{
-    Preamble, ProgramPlan,
+    Profile, ProgramPlan,
     files::{self, ROOTS},
     states::{
         KEPT_PREFIX, KeptStates, NextState, PackedState,
@@ -84,8 +84,8 @@ impl Store {
     }
 
     pub(super) fn open(member: Member, folder: &Path) -> Self {
-        let rules = Preamble { edition: member.edition, ..Preamble::NEWEST };
-        let plan = ProgramPlan { command: rules.join("run"), ..plan_in(folder) };
+        let rules = Profile { edition: member.edition, ..Profile::NEWEST };
+        let plan = ProgramPlan { command: rules.join("run").into(), ..plan_in(folder) };
         Self { member, states: KeptStates::beside(&plan.home), plan }
     }
 

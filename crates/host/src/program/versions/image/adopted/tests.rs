@@ -33,10 +33,10 @@ impl Stopped {
         let image = built.image();
         built.unpack_as(&image, Layout::Container);
         let volumes = ["/srv/shop/db".to_owned()].into();
-        let rules = Preamble {
+        let rules = Profile {
             root: Some(image.archive.id.hash().to_string()),
             image: Some(ImageRules { volumes, ..ImageRules::default() }),
-            ..Preamble::NEWEST.with(Mechanism::DEFAULT.into(), Vec::new())
+            ..Profile::NEWEST.with(Mechanism::DEFAULT.into(), Vec::new())
         };
         let start = ImageStart::of(&built.store(), &rules, r#"["serve"]"#).unwrap().unwrap();
         let home = tempfile::tempdir().unwrap();

@@ -1,0 +1,280 @@
+//! A deployment's change to the running version's profile. `POST /deploy` has it as a preamble.
+
+use super::{
+    dumps::DumpRules,
+    further::FurtherImage,
+    preamble::{self, ProfileError, is_default},
+    profile::Profile,
+};
+use crate::{
+    BodyRule,
+    program::{ImageRules, Mechanism},
+};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeSet;
+
+/// What a deployment does to one value.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub enum Change<T> {
+    /// The new version inherits it. The JSON lacks its key.
+    #[default]
+    Keep,
+    /// It gets this one.
+    Set(T),
+    /// It gets none. The JSON has an empty list, or [`ProfileChange::NONE`].
+    Remove,
+}
+
+/// A value that the JSON of a change can remove.
+pub trait Removable: PartialEq + Sized {
+    /// Returns the value that says so.
+    fn removal() -> Self;
+}
+
+impl Removable for String {
+    fn removal() -> Self {
+        ProfileChange::NONE.to_owned()
+    }
+}
+
+impl<T: PartialEq> Removable for BTreeSet<T> {
+    fn removal() -> Self {
+        Self::new()
+    }
+}
+
+impl<T: PartialEq> Removable for Vec<T> {
+    fn removal() -> Self {
+        Self::new()
+    }
+}
+
+impl<T: Removable> Change<T> {
+    /// Returns the change that an option makes, if it `is_given` with this value.
+    pub fn of_option(is_given: bool, value: T) -> Self {
+        match value {
+            _ if !is_given => Self::Keep,
+            value if value == T::removal() => Self::Remove,
+            value => Self::Set(value),
+        }
+    }
+
+    /// Returns the value of a version that follows one with the value `last`.
+    pub fn apply(self, last: Option<T>) -> Option<T> {
+        match self {
+            Self::Keep => last,
+            Self::Set(value) => Some(value),
+            Self::Remove => None,
+        }
+    }
+}
+
+impl<T: Removable + Serialize> Serialize for Change<T> {
+    fn serialize<S: Serializer>(&self, json: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Keep => json.serialize_none(),
+            Self::Set(value) => value.serialize(json),
+            Self::Remove => T::removal().serialize(json),
+        }
+    }
+}
+
+impl<'de, T: Removable + Deserialize<'de>> Deserialize<'de> for Change<T> {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        Ok(Option::deserialize(json)?.map_or(Self::Keep, |value| Self::of_option(true, value)))
+    }
+}
+
+/// What a deployment asks for. Each key is that of a [`Profile`], and the default changes nothing.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ProfileChange {
+    /// Adds folder preservation and vendoring, for good.
+    pub folder: bool,
+    /// Has no effect. A request may hold a complete profile.
+    #[serde(skip_serializing_if = "is_default")]
+    pub contained: bool,
+    /// Raises the edition, unless it is higher already.
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "preamble::known_edition")]
+    pub edition: u8,
+    /// Without `trace`, the version inherits no own ports.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mechanisms: Change<BTreeSet<Mechanism>>,
+    /// Replaces all body rules.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replace: Change<Vec<BodyRule>>,
+    /// Replaces all own ports.
+    #[serde(skip_serializing_if = "is_default")]
+    pub own_ports: Change<BTreeSet<u16>>,
+    /// Once a version has an interval, no later one returns to the configured value.
+    #[serde(skip_serializing_if = "is_default")]
+    pub checkpoint_entries: Option<u64>,
+    /// Replaces all dropped headers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volatile: Change<BTreeSet<String>>,
+    /// The hash of a root, or the ID of an image.
+    #[serde(skip_serializing_if = "is_default")]
+    pub root: Change<String>,
+    /// An image is never inherited, but each part of its rules is.
+    #[serde(skip_serializing_if = "is_default")]
+    pub image: Option<ImageRules>,
+    /// The hash of the variables.
+    #[serde(skip_serializing_if = "is_default")]
+    pub env_file: Change<String>,
+    /// The further images that change.
+    #[serde(skip_serializing_if = "is_default")]
+    pub with: Vec<FurtherImage>,
+    /// The dump scripts that change.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dump: Option<DumpRules>,
+    /// Has no effect. Only a copy of the running version changes it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub again: Option<bool>,
+}
+
+impl ProfileChange {
+    /// The text that removes what a version would inherit, such as its root.
+    pub const NONE: &str = "none";
+
+    /// Splits the command line of a request into its change and the line for the shell.
+    pub fn split(command: &str) -> Result<(Self, &str), ProfileError> {
+        preamble::split(command)
+    }
+
+    /// Returns the command line of a request.
+    #[must_use]
+    pub fn join(&self, line: &str) -> String {
+        preamble::join(self, line)
+    }
+
+    /// Returns the values that it sets. They need not fit together.
+    #[must_use]
+    pub fn named(&self) -> Profile {
+        let change = self.clone();
+        let Self { folder, edition, .. } = change;
+        let parts = Profile {
+            image: change.image,
+            with: change.with,
+            dump: change.dump,
+            ..Profile::default()
+        };
+        self.set_values(Profile { folder, edition, ..parts })
+    }
+
+    /// Raises the edition to the first that has these inputs and this user.
+    #[must_use]
+    pub fn with_needed_edition(self) -> Self {
+        let named = self.named();
+        let has_user = named.user().is_some_and(|user| user != Self::NONE);
+        let has_databases = named.scripts().next().is_some() || !named.with.is_empty();
+        let needs = [
+            (2, named.root.is_some()),
+            (3, named.env_file.is_some() || named.image.is_some()),
+            (4, has_user || has_databases || named.has(Mechanism::Settle)),
+        ];
+        match needs.into_iter().rfind(|(_edition, is_needed)| *is_needed) {
+            Some((edition, _)) => Self { folder: true, edition: self.edition.max(edition), ..self },
+            None => self,
+        }
+    }
+
+    /// Changes those values that are replaced as a whole.
+    fn set_values(&self, last: Profile) -> Profile {
+        let change = self.clone();
+        Profile {
+            mechanisms: change.mechanisms.apply(Some(last.mechanisms)).unwrap_or_default(),
+            replace: change.replace.apply(Some(last.replace)).unwrap_or_default(),
+            own_ports: change.own_ports.apply(Some(last.own_ports)).unwrap_or_default(),
+            checkpoint_entries: change.checkpoint_entries.or(last.checkpoint_entries),
+            volatile: change.volatile.apply(Some(last.volatile)).unwrap_or_default(),
+            root: change.root.apply(last.root),
+            env_file: change.env_file.apply(last.env_file),
+            ..last
+        }
+    }
+
+    /// Returns what the new version adds to its image, if it has one.
+    pub(crate) fn next_image(&self, last: &Profile) -> Result<Option<ImageRules>, String> {
+        match self.image.clone() {
+            Some(rules) => {
+                // An application may keep everything in its database.
+                let none = (!self.with.is_empty()).then(ImageRules::default);
+                rules.inheriting(last.image.as_ref().or(none.as_ref())).map(Some)
+            }
+            None if last.image.is_some() && self.root == Change::Keep => {
+                Err("an image runs; pass --image again, or end it with --root FILE or --root none"
+                    .into())
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Returns its further images, and the scripts. An image takes its script with it.
+    pub(crate) fn next_databases(
+        &self,
+        last: &Profile,
+    ) -> Result<(Vec<FurtherImage>, Option<DumpRules>), String> {
+        let with = FurtherImage::inherit(&self.with, &last.with)?;
+        let mut inherited = last.dump.clone();
+        if let Some(DumpRules { scripts, .. }) = &mut inherited {
+            let stays = |name: &String| with.iter().any(|image| image.name == *name);
+            scripts.retain(|name, _hash| name == DumpRules::OWN || stays(name));
+        }
+        Ok((with, DumpRules::inherit(self.dump.clone(), inherited)))
+    }
+}
+
+impl Profile {
+    /// Returns the profile that a deployment changes, after the `earlier` ones, oldest first.
+    pub(crate) fn after(earlier: &[Self]) -> Self {
+        Self {
+            folder: earlier.iter().any(|profile| profile.folder),
+            edition: earlier.iter().map(|profile| profile.edition).max().unwrap_or_default(),
+            ..earlier.last().cloned().unwrap_or_default()
+        }
+    }
+
+    /// Returns the profile of the next version. It must not depend on the build, or one deployment
+    /// would get two hashes.
+    pub(crate) fn apply(self, change: &ProfileChange) -> Result<Self, String> {
+        let image = change.next_image(&self)?;
+        let (with, dump) = change.next_databases(&self)?;
+        // Every release that knows `folder` knows `contained` too.
+        let folder = self.folder || change.folder;
+        let edition = if folder { self.edition.max(change.edition) } else { 0 };
+        let mut next = change.set_values(Self {
+            folder,
+            contained: folder,
+            edition,
+            image,
+            with,
+            dump,
+            ..self
+        });
+        if !next.has(Mechanism::Trace) && change.own_ports == Change::Keep {
+            next.own_ports.clear();
+        }
+        next.mechanisms = Mechanism::complete(next.mechanisms);
+        next.check().and(Ok(next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_keeps_sets_or_removes_each_value() {
+        let command = "quorate-agree/1 || exit # \
+            {\"folder\":true,\"own_ports\":[81],\"volatile\":[],\"root\":\"none\"}\nrun";
+        let change = ProfileChange {
+            folder: true,
+            own_ports: Change::Set([81].into()),
+            volatile: Change::Remove,
+            root: Change::Remove,
+            ..ProfileChange::default()
+        };
+        assert_eq!(change.join("run"), command);
+        assert_eq!(ProfileChange::split(command), Ok((change, "run")));
+    }
+}

@@ -1,0 +1,266 @@
+//! The runtime profile of a version: the complete rules under which it runs.
+//!
+//! They belong to a version, because a policy cannot change. Logs replay through everything that a
+//! program can notice. So each such change belongs to an [edition], which never changes once it is
+//! released.
+
+use super::{
+    dumps::DumpRules,
+    edition::{self, Basis, Behaviour},
+    further::FurtherImage,
+    mechanism::AGREED_PORT,
+    preamble::{self, ProfileError, is_default},
+};
+use crate::{
+    BodyRule,
+    program::{ImageRules, Mechanism},
+    text::parse_digest,
+};
+use quorate_types::Digest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+pub(crate) const AGREED_DESCRIPTORS: u64 = 16_384;
+
+/// The complete rules of a version. The default is that of a version without a preamble.
+///
+/// Its JSON is part of the version's hash, so the keys and their order never change.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Profile {
+    /// Whether checkpoints and deployments keep deletions, times, modes and hard links.
+    pub folder: bool,
+    /// Whether the version holds a copy of everything that its files link to.
+    #[serde(skip_serializing_if = "is_default")]
+    pub contained: bool,
+    /// The edition, which decides how the program is treated.
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "preamble::known_edition")]
+    pub edition: u8,
+    /// How instances get equal surroundings.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mechanisms: BTreeSet<Mechanism>,
+    /// What is replaced in response bodies.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replace: Vec<BodyRule>,
+    /// The loopback ports that lead to the program's own servers even before those listen.
+    #[serde(skip_serializing_if = "is_default")]
+    pub own_ports: BTreeSet<u16>,
+    /// The entries between checkpoints, or 0 for none. Without it, the configured value holds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub checkpoint_entries: Option<u64>,
+    /// The response headers that are dropped besides those of the policy, in lower case.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volatile: BTreeSet<String>,
+    /// The SHA-256 of the archive that replaces the machine's files, in hex.
+    #[serde(skip_serializing_if = "is_default")]
+    pub root: Option<String>,
+    /// Makes `root` the ID of a container image.
+    #[serde(skip_serializing_if = "is_default")]
+    pub image: Option<ImageRules>,
+    /// The hash of the variables of `--env-file`, in hex.
+    #[serde(skip_serializing_if = "is_default")]
+    pub env_file: Option<String>,
+    /// The images that start before its own, in this order.
+    #[serde(skip_serializing_if = "is_default")]
+    pub with: Vec<FurtherImage>,
+    /// How its databases are dumped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dump: Option<DumpRules>,
+    /// Gives the same program another hash, so that deploying it is a checkpoint.
+    #[serde(skip_serializing_if = "is_default")]
+    pub again: Option<bool>,
+}
+
+impl Profile {
+    /// The rules that every new chain's program has.
+    pub const NEWEST: Self = Self {
+        folder: true,
+        contained: true,
+        edition: edition::NEWEST,
+        mechanisms: BTreeSet::new(),
+        replace: Vec::new(),
+        own_ports: BTreeSet::new(),
+        checkpoint_entries: None,
+        volatile: BTreeSet::new(),
+        root: None,
+        image: None,
+        env_file: None,
+        with: Vec::new(),
+        dump: None,
+        again: None,
+    };
+
+    /// The oldest edition that a new chain or a deployment may ask for: the previous release's.
+    pub const OFFERED_EDITION_MIN: u8 = 4;
+
+    /// The most [`Self::own_ports`].
+    pub const OWN_PORTS_MAX: usize = 8;
+
+    /// Returns how the version's program is treated.
+    pub(crate) fn behaviour(&self) -> Behaviour {
+        let Self { edition, folder, .. } = *self;
+        Behaviour::of(Basis { edition, folder, image: self.image.is_some() })
+    }
+
+    /// Returns the hash of the version's root.
+    #[must_use]
+    pub fn root_hash(&self) -> Option<Digest> {
+        parse_digest(self.root.as_ref()?)
+    }
+
+    /// Returns the hash of the version's variables.
+    #[must_use]
+    pub fn env_file_hash(&self) -> Option<Digest> {
+        parse_digest(self.env_file.as_ref()?)
+    }
+
+    /// Returns the hashes of the version's dump scripts.
+    pub fn scripts(&self) -> impl Iterator<Item = Digest> {
+        self.dump.iter().flat_map(DumpRules::hashes)
+    }
+
+    pub(super) fn user(&self) -> Option<&str> {
+        self.image.as_ref()?.user.as_deref()
+    }
+
+    /// Checks that a version's complete rules fit together.
+    pub fn check(&self) -> Result<(), String> {
+        let runtime = Mechanism::RUNTIMES.into_iter().find(|it| self.has(*it));
+        if let Some(name) = runtime.map(Mechanism::name)
+            && !self.has(Mechanism::Trace)
+        {
+            return Err(format!("`{name}` needs the tracer: use --agree trace,namespaces,{name}"));
+        }
+        if self
+            .checkpoint_entries
+            .is_some_and(|entries| entries != 0 && !(10..=1 << 40).contains(&entries))
+        {
+            return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
+        }
+        self.check_inputs()?;
+        self.image.iter().try_for_each(ImageRules::check)?;
+        FurtherImage::check_all(&self.with)?;
+        self.dump.iter().try_for_each(|dump| dump.check(&self.further_names()))?;
+        let ports = &self.own_ports;
+        if ports.is_empty() {
+            return Ok(());
+        }
+        if !self.has(Mechanism::Trace) || !self.behaviour().agrees_ports {
+            return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
+        }
+        if ports.len() > Self::OWN_PORTS_MAX || ports.contains(&0) || ports.contains(&AGREED_PORT) {
+            let max = Self::OWN_PORTS_MAX;
+            return Err(format!("--own-port takes at most {max} ports, other than {AGREED_PORT}"));
+        }
+        Ok(())
+    }
+
+    fn check_inputs(&self) -> Result<(), &'static str> {
+        let has_mechanisms = Mechanism::DEFAULT.into_iter().all(|mechanism| self.has(mechanism));
+        if self.image.is_some() && (!has_mechanisms || self.edition < 3) {
+            return Err("--image needs the mechanisms `trace` and `namespaces`, and edition 3");
+        }
+        if self.has(Mechanism::Settle) && (!self.has(Mechanism::Trace) || self.edition < 4) {
+            return Err("`settle` and `timers` need `trace` in --agree, and edition 4");
+        }
+        if Mechanism::complete(self.mechanisms.clone()) != self.mechanisms {
+            return Err("`timers` needs `settle` and `offline`");
+        }
+        if self.user().is_some() && !self.behaviour().has_users {
+            return Err("--user needs edition 4");
+        }
+        if !self.with.is_empty() && !self.behaviour().is_process_one {
+            return Err("--with needs --image, and edition 4");
+        }
+        if self.dump.is_some() && !self.behaviour().has_databases {
+            return Err("--dump needs edition 4");
+        }
+        if (self.root.is_some() || self.image.is_some()) && self.root_hash().is_none() {
+            return Err("a root is named by 64 hex digits");
+        }
+        if self.root.is_some() && (!self.has(Mechanism::Namespaces) || self.edition < 2) {
+            return Err("--root needs the mechanism `namespaces` in --agree, and edition 2");
+        }
+        if self.env_file.is_some() && (self.env_file_hash().is_none() || self.edition < 3) {
+            return Err("--env-file needs edition 3, and is named by 64 hex digits");
+        }
+        Ok(())
+    }
+
+    /// Checks that a version with these rules can run on a chain with a layer 2.
+    pub fn check_layer2(&self) -> Result<(), &'static str> {
+        if self.dump.is_some() || !self.with.is_empty() {
+            return Err("layer 2 takes neither --dump nor --with");
+        }
+        if self.has(Mechanism::Timers) {
+            return Err("layer 2 does not take the mechanism `timers`");
+        }
+        Ok(())
+    }
+
+    /// Returns whether the version runs with this mechanism.
+    #[must_use]
+    pub fn has(&self, mechanism: Mechanism) -> bool {
+        self.mechanisms.contains(&mechanism)
+    }
+
+    /// Sets the mechanisms with those that they include, and the body rules.
+    #[must_use]
+    pub fn with(self, mechanisms: BTreeSet<Mechanism>, replace: Vec<BodyRule>) -> Self {
+        Self { mechanisms: Mechanism::complete(mechanisms), replace, ..self }
+    }
+
+    /// Splits a stored command line into its rules and the line for the shell.
+    pub fn split(command: &str) -> Result<(Self, &str), ProfileError> {
+        preamble::split(command)
+    }
+
+    /// Returns the rules of a stored command line. One with unknown rules never starts.
+    #[must_use]
+    pub fn of(command: &str) -> Self {
+        Self::split(command).unwrap_or_default().0
+    }
+
+    /// Returns the command line to store.
+    #[must_use]
+    pub fn join(&self, line: &str) -> String {
+        preamble::join(self, line)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settle_needs_the_tracer_and_edition_4() {
+        let check = |names: &str| {
+            let names = Vec::from_iter(names.split(' ').map(str::to_owned));
+            Profile::of_names(&names).unwrap().check()
+        };
+        assert_eq!(check("trace Settle edition-4"), Ok(()));
+        assert_eq!(check("trace timers edition-4"), Ok(()));
+        for names in ["settle edition-4", "trace settle edition-3", "trace timers edition-3"] {
+            assert!(check(names).unwrap_err().contains("need `trace`"), "{names}");
+        }
+    }
+
+    #[test]
+    fn timers_include_what_they_need_and_layer_2_refuses_them() {
+        let rules = Profile::NEWEST.with([Mechanism::Trace, Mechanism::Timers].into(), Vec::new());
+        assert!(rules.has(Mechanism::Settle) && rules.has(Mechanism::Offline));
+        assert!(rules.check_layer2().unwrap_err().contains("`timers`"));
+        let mechanisms = [Mechanism::Trace, Mechanism::Timers].into();
+        assert!(Profile { mechanisms, ..rules }.check().is_err());
+    }
+
+    #[test]
+    fn only_known_editions_are_read() {
+        let newest = Profile::NEWEST;
+        assert_eq!(Profile::of_names(&newest.names()).as_ref(), Ok(&newest));
+        assert_eq!(Profile::of(&newest.join("run")), newest);
+        let later = Profile { edition: newest.edition + 1, ..newest };
+        assert!(Profile::of_names(&later.names()).is_err());
+        assert!(Profile::split(&later.join("run")).is_err());
+    }
+}
