@@ -14,8 +14,12 @@ use crate::LaterEpochs;
 use quorate_proof::sha256;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write as _},
+    fs::{
+        OpenOptions, {self},
+    },
+    io::{
+        Write as _, {self},
+    },
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},

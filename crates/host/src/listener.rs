@@ -15,8 +15,9 @@ use rustix::net::{
 };
 use std::{
     fs, io,
-    net::{IpAddr, SocketAddr, ToSocketAddrs as _},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
 };
+use tokio::net::TcpStream;
 
 /// The number of the loopback device in every network namespace.
 pub(crate) const LOOPBACK_DEVICE: u32 = 1;
@@ -185,10 +186,49 @@ fn parse_row(row: &str, protocol: Protocol) -> Option<Listener> {
     Some(Listener { inode: columns.nth(5)?.parse().ok()?, address, device: None })
 }
 
+/// Looks for the loopback address on which a starting program listens.
+///
+/// The program sees that address as its client's, so all instances must get the same one. IPv6 is
+/// for programs that listen only there. It is tried only if the previous attempt saw a listener,
+/// or a program that opens both families between two connections would get it by chance.
+#[derive(Default)]
+pub(crate) struct AddressSearch {
+    has_seen_listener: bool,
+}
+
+impl AddressSearch {
+    pub(crate) async fn attempt(&mut self, port: u16) -> Option<SocketAddr> {
+        let ipv4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        if TcpStream::connect(ipv4).await.is_ok() {
+            return Some(ipv4);
+        }
+        let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
+        if self.has_seen_listener && TcpStream::connect(ipv6).await.is_ok() {
+            return Some(ipv6);
+        }
+        self.has_seen_listener = !list(TCP, Some(port)).is_empty();
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::net::{TcpListener, UdpSocket};
+
+    #[tokio::test]
+    async fn ipv6_is_chosen_only_if_ipv4_stays_closed() {
+        let claim = crate::program::Port::claim().unwrap();
+        let port = claim.number();
+        let mut search = AddressSearch::default();
+        assert_eq!(search.attempt(port).await, None);
+        // The machine may lack IPv6.
+        let Ok(ipv6) = TcpListener::bind((Ipv6Addr::LOCALHOST, port)) else { return };
+        assert_eq!(search.attempt(port).await, None);
+        assert_eq!(search.attempt(port).await, ipv6.local_addr().ok());
+        let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert_eq!(search.attempt(port).await, ipv4.local_addr().ok());
+    }
 
     #[test]
     fn a_table_is_read_by_its_columns() {

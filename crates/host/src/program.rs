@@ -13,30 +13,38 @@
 //! | `running` | starts, watches and stops it; [`Program`] is its handle |
 //! | [`report`], `system` | warn of its rules, and of changes to the machine's files |
 //! | [`states`] | keeps, offers, fetches, backs up and deletes its data at checkpoints |
+//! | `confinement` | derives a plan's sandbox and variables, and checks the machine |
+//! | [`versions`] | stores its code by hash, with roots, images and variables |
+//! | `store_folder` | holds versions and states, and what is unfinished or damaged |
+//! | `plan`, `port`, `error` | say what to run, where it listens, and why it does not run |
 //! | `sandbox` | limits what it can reach, and runs the processes around it |
 //! | `tracer` | answers its system calls with agreed values |
 //! | `clock_file`, `preload`, `request_starts` | give it those values without the tracer |
 //! | `timer_file` | tells the tracer the time, and which timer fires |
-//! | [`versions`] | stores its code by hash, with roots, images and variables |
-//! | `store_folder` | holds versions and states, and what is unfinished or damaged |
-//! | `plan`, `port`, `error` | say what to run, where it listens, and why it does not run |
-//! | `messages` | what the replica tells the tracer |
+//! | `messages`, `image_parts`, `owners`, `exceptions` | what sandbox and tracer are told |
 //! | `rules` | names the rules under which a version runs |
 //! | `notices` | what the tracer tells operators |
 //! | `threads` | finds out whether it rests |
-//! | `descendants`, `exits` | find and kill every process that it started, and read its status |
+//! | `descendants`, `exits`, `process_status` | find, kill and examine its processes |
 //! | `files` | recreates its folder, and lists, hashes and copies files |
+//! | `edition` | lists all differences between editions |
 
 mod clock_file;
+mod confinement;
 mod descendants;
+pub(crate) mod edition;
 pub(crate) mod error;
+mod exceptions;
 mod exits;
 pub(crate) mod files;
+mod image_parts;
 mod messages;
 mod notices;
+mod owners;
 mod plan;
 mod port;
 mod preload;
+mod process_status;
 pub mod report;
 mod request_starts;
 pub(crate) mod rules;
@@ -54,13 +62,11 @@ pub mod versions;
 pub use crate::text::{parse_digest, quote_for_shell};
 pub use descendants::parent_of;
 pub use error::{ProgramError, ScriptFailure};
+pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use files::{FilesError, check_implied_folder, remove_written};
+pub use image_parts::FURTHER_FOLDER;
 pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard};
-pub use plan::{
-    FurtherInputs, ProgramPlan, Saving, SecretFolders,
-    exceptions::{Allowance, Author, SandboxExceptions},
-    readiness::Readiness,
-};
+pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};
 pub use port::Port;
 pub use rules::{
     change::{Change, ProfileChange},
@@ -82,7 +88,7 @@ pub use system::SystemChanges;
 pub(crate) use versions::image::changes::{Content, Listing, Overlay};
 pub use versions::{
     env_file::EnvFile,
-    image::further::{FURTHER_FOLDER, check_ports},
+    image::further::check_ports,
     linked::copy_portably,
     root::{Image, ImageConfig, RootArchive, RootId},
     scripts::DumpScript,

@@ -44,9 +44,10 @@ const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching statu
                            agreed body_rules json route listener epochs text";
 
 /// The modules of `host::program`, likewise.
-const PROGRAM_LAYERS: &str = "running report system states sandbox tracer clock_file preload \
-                              request_starts timer_file versions store_folder plan port error \
-                              messages rules notices threads descendants exits files";
+const PROGRAM_LAYERS: &str = "running report system states confinement versions store_folder plan \
+                              port error sandbox tracer clock_file preload request_starts \
+                              timer_file messages image_parts owners exceptions rules notices \
+                              threads descendants exits process_status files edition";
 
 /// The modules of `audit`, likewise.
 const AUDIT_LAYERS: &str = "archive outsider walk upstream shortcut program differences tiles \
@@ -236,4 +237,13 @@ fn a_forbidden_import_is_found_in_every_spelling() {
     assert_eq!(found, ["api::C", "driver::g", "run"].map(|to| format!("storage/a.rs: {to}")));
     let command = module("command/a/b.rs", "use super::{C, super::d::E};\nuse crate::files;");
     assert_eq!(refused(&[command], keeps_commands_apart), ["command/a/b.rs: command::d::E"]);
+}
+
+#[test]
+fn sandbox_and_tracer_know_no_profile() {
+    let is_allowed = |from: &[String], to: &[String]| {
+        let is_confining = from.get(1).is_some_and(|name| name == "sandbox" || name == "tracer");
+        !is_confining || to.get(2).is_none_or(|name| name != "profile")
+    };
+    assert_none(refused(&host_modules(), is_allowed), "uses of a version's profile");
 }

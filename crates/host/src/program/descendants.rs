@@ -3,6 +3,7 @@
 //! This process is a subreaper: a descendant whose parent exits becomes its child. So it only has
 //! to kill its own children repeatedly. Only it reaps them, so their ids are not reused meanwhile.
 
+use crate::program::process_status::{ProcessStatus, SignalSet};
 use nix::{
     poll::{PollFd, PollFlags, poll},
     sys::{
@@ -131,11 +132,10 @@ pub(super) fn has_ended(id: i32) -> bool {
 
 /// Whether a signal can do anything to a process: it is handled, awaited, or fatal.
 pub(super) fn reacts_to(process: i32, signal: i32) -> bool {
-    let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
-    let has = |label| has_signal(&status, label, signal) == Some(true);
-    has("SigCgt:")
-        || has("SigBlk:")
-        || !has("SigIgn:") && is_fatal_by_default(signal)
+    let status = ProcessStatus::of(process);
+    status.has(SignalSet::Caught, signal)
+        || status.has(SignalSet::Blocked, signal)
+        || !status.has(SignalSet::Ignored, signal) && is_fatal_by_default(signal)
         || waits_for_signals(process)
 }
 
@@ -185,11 +185,4 @@ pub(super) fn children() -> Vec<i32> {
         return list.split_whitespace().filter_map(|id| id.parse().ok()).collect();
     }
     ids_in("/proc").filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
-}
-
-/// Whether the set with this label in a process's `status` file has a signal.
-pub(crate) fn has_signal(status: &[u8], label: &str, signal: i32) -> Option<bool> {
-    let status = String::from_utf8_lossy(status);
-    let mask = status.lines().find_map(|line| line.strip_prefix(label))?;
-    Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 << (signal - 1) != 0)
 }

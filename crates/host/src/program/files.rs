@@ -20,6 +20,7 @@ mod copying;
 pub(super) mod entries;
 pub(super) mod file_times;
 mod local;
+pub(super) mod lookup;
 pub(crate) mod room;
 mod unlocked;
 
@@ -30,13 +31,16 @@ pub(crate) use entries::{
 };
 pub(crate) use local::{has_pid_name, is_cache, is_local_name, is_pid_file, may_be_local};
 
+use crate::program::edition::Behaviour;
 use quorate_system::files::{ignore_not_found, short};
 use rustix::fs::{
     AtFlags, CWD, FlockOperation, Mode, Timespec, Timestamps, flock, ioctl_ficlone, mkfifoat,
     utimensat,
 };
 use std::{
-    fs::{self, File, Metadata, Permissions},
+    fs::{
+        File, Metadata, Permissions, {self},
+    },
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
     path::{Path, PathBuf},
@@ -483,6 +487,13 @@ pub(super) fn find_outward_link(folder: &Path) -> Result<Option<PathBuf>, FilesE
 /// compares with the time in the compiled file.
 pub(super) fn is_python(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "py")
+}
+
+impl Behaviour {
+    /// Whether a file keeps its real time, which Python compares with that in a compiled file.
+    pub(crate) fn keeps_real_time(self, path: &Path) -> bool {
+        !self.dates_python && is_python(path)
+    }
 }
 
 /// Creates a named pipe that only its owner may use.

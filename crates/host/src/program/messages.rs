@@ -1,6 +1,7 @@
 //! What a replica tells the guard and the tracer.
 
-use super::rules::{edition::Behaviour, user::ImageUser};
+use super::rules::user::ImageUser;
+use crate::program::edition::Behaviour;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, UnixMillis};
 use serde::{Deserialize, Serialize};

@@ -1,15 +1,14 @@
 //! Says which program to run, and how.
 
-pub(super) mod exceptions;
 pub(super) mod readiness;
 
 use super::{
     DumpRules, Mechanism, NoticeBoard, Profile, ProgramCommand,
+    exceptions::{Author, SandboxExceptions},
     files::file_times::{DatingRules, FileTimes},
-    rules::{edition::Behaviour, mechanism::AGREED_HOME},
+    rules::mechanism::AGREED_HOME,
 };
-use crate::agreed::AgreedValues;
-use exceptions::{Author, SandboxExceptions};
+use crate::{agreed::AgreedValues, program::edition::Behaviour};
 use quorate_types::Index;
 use readiness::Readiness;
 use std::{

@@ -24,7 +24,7 @@ const OLD_RULES_REASON: &str =
 
 const OLD_EDITION: &str = "program-old-edition";
 /// The worst fault of each older edition.
-const OLD_EDITION_REASONS: [&str; super::rules::edition::NEWEST as usize] = [
+const OLD_EDITION_REASONS: [&str; super::edition::NEWEST as usize] = [
     "Python and Node scripts that the program starts can repeat their random values",
     "one GET that times out can keep the program from ever restarting",
     "checkpoints lose files named *.pid, and can keep a failed save",

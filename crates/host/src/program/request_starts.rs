@@ -1,7 +1,7 @@
 //! Decides at which time a traced program's clock stands when a request begins. The replica and the
 //! tracer each follow this rule, so the clock file and the tracer agree.
 
-use super::rules::edition::Behaviour;
+use crate::program::edition::Behaviour;
 use quorate_types::UnixMillis;
 use std::time::Duration;
 

@@ -2,7 +2,6 @@
 
 pub(super) mod change;
 pub(crate) mod dumps;
-pub(crate) mod edition;
 pub(super) mod further;
 pub(super) mod mechanism;
 mod names;

@@ -19,9 +19,11 @@ pub(crate) use version_rules::VersionRules;
 
 use super::{
     Author, Mechanism, Notice, Profile, ProgramError, ProgramPlan,
-    files::{self, file_times::FileTimes},
+    files::{
+        file_times::FileTimes,
+        {self},
+    },
     messages::GuardMessage,
-    plan::readiness,
     port::{ExposedPorts, ProgramPorts},
     sandbox::{guard::ProcessRole, stop::Stopped},
     versions::{
@@ -29,7 +31,9 @@ use super::{
         image::{changes::Overlay, further::remove_others},
     },
 };
-use crate::agreed::{self, AgreedValues};
+use crate::agreed::{
+    AgreedValues, {self},
+};
 use further::{FurtherImages, is_listening};
 use part::{Part, PreparedPart, RunningPart};
 use quorate_client::Endpoint;
@@ -470,7 +474,7 @@ impl Program {
         port: u16,
         deadline: Instant,
     ) -> Result<Endpoint, ProgramError> {
-        let mut search = readiness::AddressSearch::default();
+        let mut search = crate::listener::AddressSearch::default();
         loop {
             if let Some(error) = self.try_wait() {
                 return Err(error);

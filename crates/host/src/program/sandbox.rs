@@ -1,35 +1,33 @@
 //! Limits what a program can reach. One ordered request exploits a vulnerability at every replica,
 //! so the program must not reach any signing key or any other client's request.
 //!
+//! It gets plain paths and flags, and knows nothing of versions.
+//!
 //! Three Linux mechanisms work together. Each is used as far as the kernel supports it.
 //!
 //! | module | job |
 //! |---|---|
 //! | `kernel` | detects which mechanisms this system offers |
 //! | `access` | builds the list of paths that a program may read |
-//! | `secret_links` | finds the targets of links among keys and data, which stay closed |
 //! | `mounts` | namespaces: builds a read-only root with only those paths, and a private `/tmp` |
 //! | `overlay` | namespaces: builds the writable root of an image instead |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
 //! | `seal` | keeps the instance of a rehearsal from every other process |
-//! | `machine` | checks that this machine offers what a version needs |
 //! | `guard`, `supervisor`, `first` | run the processes around the program |
 //! | `ordered_stop`, `ending` | stop it in order, and decide on each step |
 //! | `old_stop`, `stop` | stop an older edition, and say whether a program has saved |
-//! | `environment`, `launch`, `descriptors` | give it its variables and its limit on open files |
+//! | `launch`, `descriptors` | give it its variables and its limit on open files |
 //! | `report` | reports what is enforced, for `quorate status` |
 
-mod access;
+pub(super) mod access;
 mod descriptors;
 mod ending;
-pub(super) mod environment;
 mod filter;
 mod first;
 pub(super) mod guard;
 mod kernel;
 pub(super) mod launch;
-mod machine;
 mod mounts;
 mod old_stop;
 mod ordered_stop;
@@ -37,19 +35,11 @@ mod overlay;
 mod report;
 mod rules;
 mod seal;
-mod secret_links;
 pub(crate) mod stop;
 mod supervisor;
 
-use super::{
-    Author, Mechanism, ProgramPlan, SandboxExceptions, files,
-    port::ProgramPorts,
-    rules::{edition::Behaviour, mechanism::AGREED_HOME},
-    versions::{
-        ProgramVersions,
-        image::{ImageFolders, ImageStart},
-    },
-};
+use super::{Author, SandboxExceptions, files, rules::mechanism::AGREED_HOME};
+use crate::program::{edition::Behaviour, image_parts::ImageFolders};
 use access::AccessList;
 pub use access::POSTGRES_SOCKETS;
 use filter::{Fallbacks, UserCalls};
@@ -67,9 +57,8 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use std::{
     env, io,
-    path::{Path, PathBuf, absolute},
+    path::{Path, PathBuf},
 };
-use tracing::warn;
 
 /// The capabilities that a superuser keeps: those over files and users, which the sandbox confines.
 /// Others would reach the system's memory and disks directly.
@@ -87,37 +76,39 @@ const SHARED: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 /// The sandbox of one start of a program.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Sandbox {
-    kernel: KernelFeatures,
+    pub(super) kernel: KernelFeatures,
     /// The program's private folder.
-    home: PathBuf,
+    pub(super) home: PathBuf,
     /// The program's files as the operator gave them. The working copy must not decide what the
     /// program may read, because the program could have changed it.
-    files: Option<PathBuf>,
+    pub(super) files: Option<PathBuf>,
+    /// The folder with the targets of the links in those, if it has any.
+    pub(super) linked_files: Option<PathBuf>,
     /// The folder that replaces the machine's software and settings.
-    root: Option<PathBuf>,
+    pub(super) root: Option<PathBuf>,
     /// If that is an image, its folders.
-    image: Option<ImageFolders>,
+    pub(super) image: Option<ImageFolders>,
     /// The home folder and the temporary folder of the replica's user.
-    user_home: Option<PathBuf>,
-    user_temporary: PathBuf,
+    pub(super) user_home: Option<PathBuf>,
+    pub(super) user_temporary: PathBuf,
     /// The paths that the program may not read, even inside an open folder.
-    closed: Vec<PathBuf>,
+    pub(super) closed: Vec<PathBuf>,
     /// The ports that the program may not connect to, besides those of other instances.
-    closed_ports: Vec<u16>,
+    pub(super) closed_ports: Vec<u16>,
     /// The ports on which the program may listen.
-    ports: Vec<u16>,
+    pub(super) ports: Vec<u16>,
     /// The ports of the program's further images.
-    exposed_ports: Vec<u16>,
+    pub(super) exposed_ports: Vec<u16>,
     /// If it is sealed, the guard of the program's first image, whose network it joins.
     pub(super) network_of: Option<u32>,
     /// Whether it may connect only to those, and to its gate.
-    is_offline: bool,
-    gate_port: Option<u16>,
-    author: Author,
-    exceptions: SandboxExceptions,
+    pub(super) is_offline: bool,
+    pub(super) gate_port: Option<u16>,
+    pub(super) author: Author,
+    pub(super) exceptions: SandboxExceptions,
     /// Whether the program gets the same process ids, host name and paths as all other instances.
-    is_equal: bool,
-    behaviour: Behaviour,
+    pub(super) is_equal: bool,
+    pub(super) behaviour: Behaviour,
 }
 
 /// Returns the paths at which a program sees the folders that it writes to, each with a name.
@@ -143,70 +134,6 @@ pub(super) fn own_folders(
 }
 
 impl Sandbox {
-    /// Returns the sandbox for a program that will listen on `ports`, or `None` without Landlock.
-    pub(super) fn of(
-        plan: &ProgramPlan,
-        ports: &ProgramPorts,
-        image: Option<&ImageStart>,
-    ) -> io::Result<Option<Self>> {
-        let kernel = KernelFeatures::get()?;
-        let exceptions = plan.exceptions.with_environment()?;
-        kernel.warn_once(&exceptions);
-        // A socket may be created later, so this is not an error.
-        for path in exceptions.open.iter().filter(|path| !path.exists()) {
-            warn!(path = %path.display(), "a path in `open` does not exist");
-        }
-        if plan.author == Author::Stranger {
-            kernel.check_holds_stranger(&exceptions)?;
-        }
-        if plan.author == Author::Rehearser && !kernel.has_mounts() {
-            return Err(io::Error::other("a rehearsal needs namespaces"));
-        }
-        if !kernel.has_landlock() {
-            return Ok(None);
-        }
-        let sandbox = Self::with_paths(plan)?;
-        Ok(Some(Self {
-            kernel: KernelFeatures { pids: kernel.pids || sandbox.is_equal, ..kernel.clone() },
-            closed_ports: plan.closed_ports.clone(),
-            ports: [ports.spares(), vec![ports.main.number()], ports.own_exposed.clone()].concat(),
-            exposed_ports: ports.exposed.table().into_values().collect(),
-            is_offline: plan.rules().has(Mechanism::Offline) || plan.author == Author::Stranger,
-            gate_port: plan.gate_port,
-            // The folder of a further image does not lie beside the store.
-            root: image.map(|image| access::resolve(&image.root)).or(sandbox.root.clone()),
-            image: image.map(|image| image.folders.clone()),
-            ..sandbox
-        }))
-    }
-
-    /// Returns the part of the sandbox that decides on paths.
-    fn with_paths(plan: &ProgramPlan) -> io::Result<Self> {
-        let root = plan
-            .rules()
-            .unpacked_root()
-            .map(|root| ProgramVersions::beside(&plan.home).roots().files(root));
-        let linked = plan.secret_folders.link_targets(&plan.home)?;
-        Ok(Self {
-            is_equal: plan.rules().has(Mechanism::Namespaces),
-            behaviour: plan.rules().behaviour(),
-            home: absolute(&plan.home)?,
-            files: plan.files.as_ref().map(absolute).transpose()?,
-            user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
-            user_temporary: env::temp_dir(),
-            root: root.map(access::resolve),
-            closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
-            author: plan.author,
-            exceptions: plan.exceptions.with_environment()?,
-            ..Self::default()
-        })
-    }
-
-    /// Returns the machine's files and folders that a program may read.
-    pub(super) fn readable(plan: &ProgramPlan) -> io::Result<Vec<PathBuf>> {
-        Ok(AccessList::of(&Self::with_paths(plan)?, plan.line(), |name| env::var_os(name))?.open)
-    }
-
     /// Returns a path of the program's folder. In a root, it has no other than the agreed one.
     fn seen_home(&self) -> &Path {
         if self.root.is_some() { Path::new(AGREED_HOME) } else { &self.home }

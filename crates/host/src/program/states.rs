@@ -88,7 +88,7 @@ use super::{
     store_folder::StoreFolder,
     versions::ProgramVersions,
 };
-use crate::{program::rules::edition::Behaviour, text::parse_digest};
+use crate::{program::edition::Behaviour, text::parse_digest};
 use kept_layer::KeptLayer;
 use manifest::{Form, Manifest, read_manifest, write_manifest};
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
@@ -101,7 +101,9 @@ use quorate_types::{Digest, Index, Wire as _};
 use retire::lock_folder;
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::{
+        File, {self},
+    },
     io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},

@@ -63,9 +63,8 @@ use super::{
     clock_file::TimeFiles,
     exits::RunningProcess,
     messages::{GuardMessage, TracedProgram},
-    versions::root::ImageOwners,
 };
-use crate::program::rules::edition::Behaviour;
+use crate::program::{edition::Behaviour, owners::ImageOwners};
 use attributes::{
     Attributes, PendingStat,
     owners::{Answer, Viewer},
@@ -78,7 +77,9 @@ use library::Library;
 use listings::Listings;
 use network::{Network, PendingAddress, PostponedCall};
 use nix::{
-    sys::ptrace::{self, Options},
+    sys::ptrace::{
+        Options, {self},
+    },
     unistd::Pid,
 };
 use opened::OpenedFiles;
@@ -93,7 +94,9 @@ use rustix::{
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, Write as _},
+    io::{
+        Write as _, {self},
+    },
     os::{
         fd::{BorrowedFd, IntoRawFd as _},
         unix::process::ExitStatusExt as _,

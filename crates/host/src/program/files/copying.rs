@@ -4,14 +4,18 @@
 //! tracer hides them. An older program can see them, so they are filled wherever that fits.
 
 use super::room::Room;
-use crate::program::rules::edition::Behaviour;
+use crate::program::edition::Behaviour;
 use rustix::{
     fs::{FallocateFlags, SeekFrom, fallocate, ioctl_ficlone, seek},
     io::Errno,
 };
 use std::{
-    fs::{self, File, Metadata},
-    io::{self, Read},
+    fs::{
+        File, Metadata, {self},
+    },
+    io::{
+        Read, {self},
+    },
     ops::Range,
     os::unix::fs::{FileExt as _, MetadataExt as _},
     path::Path,

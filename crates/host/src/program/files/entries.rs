@@ -4,14 +4,18 @@ use super::{
     PYTHON_CACHE,
     copying::{Holes, copy_file, hole_bytes},
 };
-use crate::program::{FilesError, files, rules::edition::Behaviour};
+use crate::program::{FilesError, edition::Behaviour, files};
 use quorate_proof::sha256;
 use quorate_system::files::short;
 use quorate_types::Digest;
 use ring::digest::{Context, SHA256};
 use std::{
-    fs::{self, File},
-    io::{self, BufRead as _, BufReader, Read as _},
+    fs::{
+        File, {self},
+    },
+    io::{
+        BufRead as _, BufReader, Read as _, {self},
+    },
     os::unix::{
         ffi::OsStrExt as _,
         fs::{PermissionsExt as _, symlink},

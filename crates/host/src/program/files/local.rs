@@ -4,11 +4,13 @@
 //! as a PID file, even a client's upload. From then on, only a file that holds one number does.
 
 use super::{PYTHON_CACHE, ROOTS};
-use crate::program::rules::edition::Behaviour;
+use crate::program::edition::Behaviour;
 use quorate_system::files::short;
 use std::{
     ffi::OsStr,
-    fs::{self, Metadata},
+    fs::{
+        Metadata, {self},
+    },
     path::Path,
 };
 

@@ -4,12 +4,7 @@
 //! while it still loads its data reveals nothing, so its operator must configure when it is ready.
 //! The replica sends no probe, because the first request ends the agreed start-up clock.
 
-use crate::listener;
-use std::{
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    time::Duration,
-};
-use tokio::net::TcpStream;
+use std::time::Duration;
 
 /// What the replica waits for after a program has begun to listen.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -18,31 +13,6 @@ pub struct Readiness {
     pub output: Option<String>,
     /// How long to wait after that.
     pub wait: Duration,
-}
-
-/// Looks for the loopback address on which a starting program listens.
-///
-/// The program sees that address as its client's, so all instances must get the same one. IPv6 is
-/// for programs that listen only there. It is tried only if the previous attempt saw a listener,
-/// or a program that opens both families between two connections would get it by chance.
-#[derive(Default)]
-pub(crate) struct AddressSearch {
-    has_seen_listener: bool,
-}
-
-impl AddressSearch {
-    pub(crate) async fn attempt(&mut self, port: u16) -> Option<SocketAddr> {
-        let ipv4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if TcpStream::connect(ipv4).await.is_ok() {
-            return Some(ipv4);
-        }
-        let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
-        if self.has_seen_listener && TcpStream::connect(ipv6).await.is_ok() {
-            return Some(ipv6);
-        }
-        self.has_seen_listener = !listener::list(listener::TCP, Some(port)).is_empty();
-        None
-    }
 }
 
 /// Looks for a text in output that arrives in pieces.
@@ -78,22 +48,6 @@ impl TextSearch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::Port;
-    use std::net::TcpListener;
-
-    #[tokio::test]
-    async fn ipv6_is_chosen_only_if_ipv4_stays_closed() {
-        let claim = Port::claim().unwrap();
-        let port = claim.number();
-        let mut search = AddressSearch::default();
-        assert_eq!(search.attempt(port).await, None);
-        // The machine may lack IPv6.
-        let Ok(ipv6) = TcpListener::bind((Ipv6Addr::LOCALHOST, port)) else { return };
-        assert_eq!(search.attempt(port).await, None);
-        assert_eq!(search.attempt(port).await, ipv6.local_addr().ok());
-        let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-        assert_eq!(search.attempt(port).await, ipv4.local_addr().ok());
-    }
 
     #[test]
     fn the_text_is_found_however_the_output_is_split() {

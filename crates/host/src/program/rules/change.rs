@@ -3,7 +3,9 @@
 use super::{
     dumps::DumpRules,
     further::FurtherImage,
-    preamble::{self, ProfileError, is_default},
+    preamble::{
+        ProfileError, is_default, {self},
+    },
     profile::Profile,
 };
 use crate::{

@@ -8,7 +8,8 @@
 //! It is part of the version's hash. A release that does not know it hands it to the shell, which
 //! exits.
 
-use super::{edition, profile::Profile};
+use super::profile::Profile;
+use crate::program::edition;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{DeserializeOwned, Error as _},

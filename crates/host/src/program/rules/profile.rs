@@ -6,14 +6,18 @@
 
 use super::{
     dumps::DumpRules,
-    edition::{self, Basis, Behaviour},
     further::FurtherImage,
     mechanism::AGREED_PORT,
-    preamble::{self, ProfileError, is_default},
+    preamble::{
+        ProfileError, is_default, {self},
+    },
 };
 use crate::{
     BodyRule,
-    program::{ImageRules, Mechanism},
+    program::{
+        ImageRules, Mechanism, edition,
+        edition::{Basis, Behaviour},
+    },
     text::parse_digest,
 };
 use quorate_types::Digest;

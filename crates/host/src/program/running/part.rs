@@ -6,10 +6,13 @@ use super::{
     timeline::{Timeline, with_timers},
 };
 use crate::{
-    agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
+    agreed::{
+        AgreedError, NodeQuotes, PreparedCommand, {self},
+    },
     program::{
         Author, DumpRules, DumpScript, FilesError, Mechanism, Profile, ProgramError, ProgramPlan,
         clock_file::ClockFile,
+        confinement::environment,
         files,
         messages::{GuardMessage, TimerPaths, TracedProgram},
         plan::InheritedFiles,
@@ -17,10 +20,11 @@ use crate::{
         preload,
         rules::mechanism::AGREED_PORT,
         sandbox::{
-            self, Sandbox, environment,
+            Sandbox,
             guard::{GuardedJob, ProcessRole},
             launch,
             stop::Stopped,
+            {self},
         },
         states::folder,
         timer_file::TimerFile,
@@ -29,7 +33,9 @@ use crate::{
             image::{
                 ImageStart, OutsideWrites,
                 changes::Overlay,
-                further::{self, FurtherStart},
+                further::{
+                    FurtherStart, {self},
+                },
             },
         },
     },

@@ -3,7 +3,7 @@
 use crate::{
     BodyRules,
     agreed::ProgramSecret,
-    program::{Profile, rules::edition::Behaviour},
+    program::{Profile, edition::Behaviour},
 };
 use quorate_proof::sha256;
 use quorate_types::Digest;

@@ -12,15 +12,22 @@ use super::{
     SHARED, Sandbox,
     seal::{is_socket, take_machine_sockets},
 };
-use crate::program::{Author, rules::user::USER_FILES, versions::linked};
+use crate::program::{Author, rules::user::USER_FILES};
 use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ffi::OsString,
-    fs::{self, File},
-    io::{self, Read as _},
+    fs::{
+        File, {self},
+    },
+    io::{
+        Read as _, {self},
+    },
     path::{Component, Path, PathBuf},
 };
+
+/// The variables that locate installed tools. They are copied from the replica's environment.
+pub(crate) const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
 /// The system's software and settings, and the C library's name services and log socket.
 const SYSTEM: &[&str] = &[
@@ -73,13 +80,13 @@ const OPEN_MAX: usize = 20_000;
 const SEARCH_MAX: usize = 20_000;
 
 /// The maximum number of links in one path, as in Linux.
-pub(super) const LINKS_MAX: usize = 40;
+pub(crate) const LINKS_MAX: usize = 40;
 
 /// The paths that a program may read.
 #[derive(Debug, Default)]
-pub(super) struct AccessList {
+pub(crate) struct AccessList {
     /// The files and folders, with all links resolved. None is inside another.
-    pub(super) open: Vec<PathBuf>,
+    pub(crate) open: Vec<PathBuf>,
     /// The links that lead to those paths from outside, with their targets.
     pub(super) links: BTreeMap<PathBuf, PathBuf>,
     /// The files in which the program finds another text.
@@ -90,7 +97,7 @@ pub(super) struct AccessList {
 
 impl AccessList {
     /// Builds the list for a program with this command line and these environment variables.
-    pub(super) fn of(
+    pub(in crate::program) fn of(
         sandbox: &Sandbox,
         line: &str,
         variable: impl Fn(&str) -> Option<OsString>,
@@ -132,8 +139,8 @@ impl AccessList {
         let roots = roots.filter(|root| !closed.iter().any(|path| root.starts_with(path)));
         let mut roots: Vec<_> = roots.filter(|root| !is_closed(root)).cloned().collect();
         // A version's own copies are inside the data folder, which is closed.
-        if let Some(files) = sandbox.files.as_ref().filter(|it| linked::folder_of(it).exists()) {
-            for folder in access.follow_all([files.clone(), linked::folder_of(files)].into_iter()) {
+        if let Some((files, linked)) = sandbox.files.clone().zip(sandbox.linked_files.clone()) {
+            for folder in access.follow_all([files, linked].into_iter()) {
                 find_closed(&folder, is_closed, &mut found);
                 roots.push(folder);
             }
@@ -299,7 +306,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Resolves the links in a path. Its last components need not exist yet.
-pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
+pub(crate) fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     let resolved = path.ancestors().find_map(|ancestor| {
         let resolved = ancestor.canonicalize().ok()?;

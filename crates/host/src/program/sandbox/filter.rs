@@ -9,7 +9,7 @@ use super::{
     KernelFeatures,
     kernel::{ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
-use crate::program::{Allowance, SandboxExceptions, parent_of, rules::edition::Behaviour};
+use crate::program::{Allowance, SandboxExceptions, edition::Behaviour, parent_of};
 use libc::{EAFNOSUPPORT, ENOSYS, EOPNOTSUPP, EPERM, EPROTONOSUPPORT, c_long};
 use rustix::process::{Pid, getpid, getppid, getuid};
 use seccompiler::{

@@ -10,11 +10,12 @@ use super::{
 };
 use crate::program::{
     clock_file,
-    descendants::{has_signal, ids_in},
+    descendants::ids_in,
+    process_status::{ProcessStatus, SignalSet},
     tracer,
 };
 use rustix::process::setsid;
-use std::{convert::Infallible, fs, io, os::unix::process::CommandExt as _};
+use std::{convert::Infallible, io, os::unix::process::CommandExt as _};
 
 /// The highest signal of Linux.
 const SIGNAL_MAX: i32 = 64;
@@ -44,8 +45,8 @@ fn close_inherited() {
 /// `nohup` and a shell's `&` make a replica ignore signals, and `exec` would pass that on. It does
 /// not pass on a handler. It also resets `SIGPIPE`, which every Rust program ignores.
 fn stop_ignoring_signals() -> io::Result<()> {
-    let status = fs::read("/proc/self/status")?;
-    let is_ignored = |signal: &i32| has_signal(&status, "SigIgn:", *signal) == Some(true);
+    let status = ProcessStatus::own()?;
+    let is_ignored = |signal: &i32| status.has(SignalSet::Ignored, *signal);
     for signal in (1..=SIGNAL_MAX).filter(|signal| *signal != libc::SIGPIPE).filter(is_ignored) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let _inside = runtime.enter();

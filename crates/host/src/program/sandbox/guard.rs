@@ -17,13 +17,17 @@ use super::{
     old_stop::OldStop,
     seal,
     stop::Stopped,
-    supervisor::{self, Ended, StopRules, supervise},
+    supervisor::{
+        Ended, StopRules, supervise, {self},
+    },
 };
 use crate::program::{
-    clock_file::TimeFiles, messages::TracedProgram, notices::print_line, preload,
-    rules::edition::Behaviour, tracer, versions::image::ImageCommand,
+    clock_file::TimeFiles, edition::Behaviour, image_parts::ImageCommand, messages::TracedProgram,
+    notices::print_line, preload, tracer,
 };
-use nix::sys::personality::{self, Persona};
+use nix::sys::personality::{
+    Persona, {self},
+};
 use rustix::{
     fs::{FlockOperation, Mode, flock},
     process::{Signal, kill_current_process_group, setpgid, setsid, umask},
@@ -32,7 +36,9 @@ use serde::{Deserialize, Serialize};
 use std::{
     convert::Infallible,
     fs::File,
-    io::{self, Write as _},
+    io::{
+        Write as _, {self},
+    },
     os::unix::process::CommandExt as _,
     path::PathBuf,
     process::{Command, Stdio, exit},

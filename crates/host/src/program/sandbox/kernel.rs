@@ -6,12 +6,14 @@
 use super::{
     super::tracer,
     access::AccessList,
-    filter::{self, Fallbacks, UserCalls},
+    filter::{
+        Fallbacks, UserCalls, {self},
+    },
     guard::{ProcessRole, fix_addresses},
     mounts, overlay, seal,
     supervisor::wait_for_tracer,
 };
-use crate::program::rules::edition::Behaviour;
+use crate::program::edition::Behaviour;
 use landlock::{
     ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,
 };
@@ -84,6 +86,11 @@ struct Limit {
 }
 
 impl KernelFeatures {
+    /// With `namespaces`, a program needs its own process ids, or it does not start.
+    pub(in crate::program) fn requiring_pids(self, is_required: bool) -> Self {
+        Self { pids: self.pids || is_required, ..self }
+    }
+
     /// Detects the mechanisms once. The first call takes a few milliseconds.
     ///
     /// # Errors
@@ -121,7 +128,7 @@ impl KernelFeatures {
     }
 
     /// Returns whether a program's access to files can be restricted at all.
-    pub(super) fn has_landlock(&self) -> bool {
+    pub(in crate::program) fn has_landlock(&self) -> bool {
         self.landlock > 0
     }
 
@@ -129,7 +136,7 @@ impl KernelFeatures {
         self.no_mounts.as_deref()
     }
 
-    pub(super) fn has_mounts(&self) -> bool {
+    pub(in crate::program) fn has_mounts(&self) -> bool {
         self.no_mounts.is_none()
     }
 }

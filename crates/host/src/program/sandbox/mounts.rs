@@ -24,8 +24,12 @@ use rustix::{
 use std::{
     env,
     ffi::{CStr, OsString},
-    fs::{self, File, Permissions},
-    io::{self, ErrorKind},
+    fs::{
+        File, Permissions, {self},
+    },
+    io::{
+        ErrorKind, {self},
+    },
     os::unix::{
         ffi::OsStringExt as _,
         fs::{MetadataExt as _, PermissionsExt as _, symlink},

@@ -9,17 +9,20 @@ use super::{
     supervisor::{Ended, Supervisor},
 };
 use crate::program::{
-    descendants::{children, descendants, group_of, has_ended, has_signal, name_of},
-    exits::{self, signal_of},
+    descendants::{children, descendants, group_of, has_ended, name_of},
+    exits::{
+        signal_of, {self},
+    },
     notices::print_line,
     parent_of,
+    process_status::{ProcessStatus, SignalSet},
 };
 use libc::{SIGKILL, SIGTERM};
 use quorate_system::ptrace::signal_process;
 use rustix::process::{Pid, Signal, getpid, kill_current_process_group, kill_process};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     process::ExitStatus,
     thread::sleep,
     time::{Duration, Instant},
@@ -165,10 +168,9 @@ fn terminate_parents(descendants: &[i32]) {
 
 /// Whether a process neither handles, ignores nor blocks that signal.
 fn dies_of_sigterm(id: i32) -> bool {
-    let status = fs::read(format!("/proc/{id}/status")).unwrap_or_default();
-    ["SigCgt:", "SigIgn:", "SigBlk:"]
-        .iter()
-        .all(|label| has_signal(&status, label, SIGTERM) == Some(false))
+    let status = ProcessStatus::of(id);
+    let sets = [SignalSet::Caught, SignalSet::Ignored, SignalSet::Blocked];
+    sets.into_iter().all(|set| status.lacks(set, SIGTERM))
 }
 
 /// Sends `SIGTERM` to the children that have left this process's group, once no other child is

@@ -7,23 +7,27 @@
 
 use super::{
     AccessList,
-    mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
+    mounts::{
+        NEW, OLD, below, bind, context, mount_tmpfs, {self},
+    },
 };
 use crate::program::{
-    FURTHER_FOLDER, files,
+    files,
+    files::lookup::Lookup as _,
+    image_parts::{FURTHER_FOLDER, ImageFolders, Volume},
     rules::mechanism::{AGREED_HOME, REAPER_PATH},
-    versions::{
-        image::{ImageFolders, Volume},
-        root::Lookup as _,
-    },
 };
 use rustix::{
     mount::{MountPropagationFlags, mount, mount_change},
     thread::CapabilitySet,
 };
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, Write as _},
+    fs::{
+        File, Permissions, {self},
+    },
+    io::{
+        Write as _, {self},
+    },
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::Command,

@@ -101,7 +101,7 @@ impl KernelFeatures {
     }
 
     /// Logs what is not enforced, once per process.
-    pub(super) fn warn_once(&self, exceptions: &SandboxExceptions) {
+    pub(in crate::program) fn warn_once(&self, exceptions: &SandboxExceptions) {
         static WARNED: Once = Once::new();
         WARNED.call_once(|| {
             let status = self.status(exceptions);

@@ -13,7 +13,7 @@
 //! the network of its first one.
 
 use super::mounts::context;
-use crate::{listener::LOOPBACK_DEVICE, program::plan::readiness::AddressSearch};
+use crate::listener::{AddressSearch, LOOPBACK_DEVICE};
 use quorate_system::files::ignore_not_found;
 use rustix::{
     net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, sendto, socket},
@@ -26,8 +26,12 @@ use std::{
     collections::BTreeSet,
     convert::Infallible,
     ffi::OsStr,
-    fs::{self, File},
-    io::{self, Write as _},
+    fs::{
+        File, {self},
+    },
+    io::{
+        Write as _, {self},
+    },
     net::{Ipv4Addr, SocketAddr},
     os::{
         fd::AsFd as _,

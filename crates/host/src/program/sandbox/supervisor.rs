@@ -22,7 +22,9 @@ use rustix::{
     process::{Pid, WaitOptions, wait},
 };
 use std::{
-    io::{self, Write as _, stdin},
+    io::{
+        Write as _, stdin, {self},
+    },
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
     process::{Child, Command, ExitStatus},
     time::Duration,

@@ -17,8 +17,10 @@ use super::{
     stamps::{ContentIds, HashCache},
 };
 use crate::program::{
-    files::{self, ROOTS, has_pid_name, is_local_name, is_pid_file, is_same},
-    rules::edition::Behaviour,
+    edition::Behaviour,
+    files::{
+        ROOTS, has_pid_name, is_local_name, is_pid_file, is_same, {self},
+    },
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;
@@ -27,7 +29,9 @@ use quorate_types::Digest;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
-    fs::{self, Metadata},
+    fs::{
+        Metadata, {self},
+    },
     io,
     os::unix::{
         ffi::OsStrExt as _,

@@ -4,12 +4,16 @@
 //! version's files are added, but they never replace a file that the program wrote.
 
 use super::{
-    folder::{self, FolderIndex, normalise},
+    folder::{
+        FolderIndex, normalise, {self},
+    },
     retire::lock_folder,
 };
 use crate::program::{
     FilesError, Profile, ProgramPlan,
-    files::{self, copy_all, copy_entry, is_same, list_files},
+    files::{
+        copy_all, copy_entry, is_same, list_files, {self},
+    },
     plan::InheritedFiles,
     versions::linked,
 };

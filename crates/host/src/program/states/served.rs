@@ -14,7 +14,9 @@
 use super::bug::{StateBug, seeded};
 use crate::program::{
     FilesError,
-    files::{self, ROOTS, sync_all},
+    files::{
+        ROOTS, sync_all, {self},
+    },
     states::KeptStates,
 };
 use quorate_system::files::{make_folder, rename, sync_parent, write};

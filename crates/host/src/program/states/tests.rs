@@ -1,7 +1,9 @@
 use super::*;
 use crate::program::{
     Profile, ProgramPlan,
-    files::{self, PYTHON_CACHE, copy_all, list_files},
+    files::{
+        PYTHON_CACHE, copy_all, list_files, {self},
+    },
     store_folder::UNFINISHED_PREFIX,
 };
 use quorate_types::UnixMillis;

@@ -14,11 +14,11 @@ use super::{
     Action, AfterCall, SystemCall, Thread, TracedProgram,
     clock::timespec,
     identities::{Identities, Identity, short_hash},
-    library::{self, Library},
+    library::{
+        Library, {self},
+    },
 };
-use crate::program::{
-    files::file_times::is_set_time, rules::edition::Behaviour, versions::root::ImageOwners,
-};
+use crate::program::{edition::Behaviour, files::file_times::is_set_time, owners::ImageOwners};
 use lookup::{outside, plain_metadata, resolve};
 use owners::{Answer, Viewer};
 use quorate_system::files::short;

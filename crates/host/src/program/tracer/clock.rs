@@ -15,8 +15,8 @@ pub(super) mod rows;
 
 use super::{Action, AfterCall, SystemCall, Thread};
 use crate::program::{
+    edition::Behaviour,
     request_starts::{LEASE, RequestStart, RequestStarts},
-    rules::edition::Behaviour,
 };
 use quorate_system::clock::since_epoch;
 use quorate_types::UnixMillis;
@@ -209,7 +209,7 @@ impl Clock {
                 None
             }
             (libc::SYS_timerfd_settime, [timer, _, setting, ..]) => {
-                let id = thread.number_in(format_args!("fdinfo/{}", timer as i32), "clockid:")?;
+                let id = thread.number_of_descriptor(timer as i32, "clockid:")?;
                 // The first expiry follows the interval. Zero stops the timer.
                 if !WALL_CLOCKS.contains(&id) {
                     return None;

@@ -17,12 +17,14 @@
 
 use super::{
     Action, AfterCall, SystemCall, Thread,
-    kills::{self, Target},
+    kills::{
+        Target, {self},
+    },
 };
 use crate::program::{
     descendants::{ids_in, process_tree, stat_word},
+    edition::Behaviour,
     parent_of,
-    rules::edition::Behaviour,
 };
 use libc::{SIGBUS, SIGKILL, SIGXFSZ};
 use nix::unistd::Pid;
@@ -143,7 +145,7 @@ impl Deaths {
 
     /// The kernel kills the processes of a namespace when its first one ends.
     fn ends_with_namespace(&self, thread: Thread) -> bool {
-        let levels = |one: Thread| one.numbers_in("status", "NSpid:").len();
+        let levels = |one: Thread| one.status().numbers("NSpid:").len();
         let has_own_namespace = levels(thread) > levels(self.process_one.unwrap_or(self.init));
         has_own_namespace || self.process_one.is_some_and(is_exiting)
     }

@@ -6,11 +6,13 @@
 use super::{
     Action, OpenedFiles, SystemCall, Thread, TracedProgram, family::Family, randomness::Streams,
 };
-use crate::program::{clock_file, rules::edition::Behaviour};
+use crate::program::{clock_file, edition::Behaviour};
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::{
+        File, {self},
+    },
     io,
     os::{fd::OwnedFd, unix::fs::MetadataExt as _},
 };

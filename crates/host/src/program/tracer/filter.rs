@@ -3,7 +3,9 @@
 use super::{
     TracedProgram,
     clock::{WALL_CLOCKS, logged::MONOTONIC_CLOCKS},
-    devices::{self, RANDOM, UUID},
+    devices::{
+        RANDOM, UUID, {self},
+    },
     kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
     privileges::{ATTRIBUTE_CALLS, TOUCHING_CALLS},
@@ -13,7 +15,7 @@ use super::{
     },
     users::{CHANGING_CALLS, READING_CALLS},
 };
-use crate::program::rules::edition::Behaviour;
+use crate::program::edition::Behaviour;
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction,
     SeccompCmpArgLen::{Dword, Qword},

@@ -11,12 +11,11 @@
 
 use super::{SystemCall, Thread, stopping::STOP_SIGNALS};
 use crate::program::{
-    descendants::{has_signal, is_fatal_by_default},
-    exits::FAULTS,
+    descendants::is_fatal_by_default, exits::FAULTS, process_status::SignalSet,
     rules::mechanism::REAPER_PATH,
 };
 use nix::sys::ptrace;
-use std::{fs, os::unix::process::ExitStatusExt as _, process::ExitStatus};
+use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 
 /// This replaces the start of the program's own code, which never runs again.
 const STUB: [&[u8]; 4] = [
@@ -119,9 +118,8 @@ impl ProcessOne {
         if !self.has_own_code() || !(is_asked || is_machines || FAULTS.contains(&signal)) {
             return Effect::Usual;
         }
-        let status = fs::read(thread.entry("status")).unwrap_or_default();
-        let lacks = |label| has_signal(&status, label, signal) == Some(false);
-        if !lacks("SigCgt:") || !lacks("SigIgn:") {
+        let status = thread.status();
+        if !status.lacks(SignalSet::Caught, signal) || !status.lacks(SignalSet::Ignored, signal) {
             Effect::Usual
         } else if stop_signal.is_some() && !is_machines {
             Effect::Retires(ExitStatus::from_raw(signal))

@@ -3,7 +3,7 @@
 //! The number is a hash of the path at which the file was first seen, and of how many files were
 //! seen there before. The real inode number and birth time tell files apart.
 
-use crate::program::rules::{edition::Behaviour, user::Owner};
+use crate::program::{edition::Behaviour, rules::user::Owner};
 use quorate_proof::sha256;
 use std::{
     collections::{HashMap, VecDeque},

@@ -41,13 +41,13 @@ impl Target {
     fn read(call: &SystemCall) -> Option<Self> {
         let sender = call.thread;
         let first = call.arguments[0] as i32;
-        let groups = sender.numbers_in("status", "NSpgid:");
+        let groups = sender.status().numbers("NSpgid:");
         let level = groups.len().checked_sub(1)?;
         Some(match (call.number, first) {
             // The flags can name the whole group.
             (libc::SYS_pidfd_send_signal, _) if call.arguments[3] as u32 != 0 => Self::All,
             (libc::SYS_pidfd_send_signal, _) => {
-                let id = sender.number_in(format_args!("fdinfo/{first}"), "Pid:")?;
+                let id = sender.number_of_descriptor(first, "Pid:")?;
                 Self::Id { label: "NSpid:", level: 0, id }
             }
             (_, -1) => Self::All,
@@ -59,6 +59,6 @@ impl Target {
 
     pub(super) fn includes(self, thread: Thread) -> bool {
         let Self::Id { label, level, id } = self else { return true };
-        thread.numbers_in("status", label).get(level) == Some(&id)
+        thread.status().numbers(label).get(level) == Some(&id)
     }
 }

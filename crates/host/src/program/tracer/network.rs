@@ -17,7 +17,7 @@ pub(super) use options::PostponedCall;
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
 use crate::{
     listener,
-    program::{Notice, notices::Notices, rules::edition::Behaviour},
+    program::{Notice, edition::Behaviour, notices::Notices},
 };
 use address::Address;
 use options::SocketOption;

@@ -16,9 +16,9 @@ use super::{
 };
 use crate::program::{
     descendants::{kill_tree, name_of},
+    edition::Behaviour,
     exits::RunningProcess,
     notices::print_line,
-    rules::edition::Behaviour,
 };
 use nix::unistd::{Pid, close};
 use std::{

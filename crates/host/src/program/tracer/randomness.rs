@@ -2,9 +2,11 @@
 //! the instances share. No client can predict them.
 
 use super::{Thread, identities::short_hash};
-use crate::program::rules::edition::Behaviour;
+use crate::program::edition::Behaviour;
 use quorate_types::Digest;
-use ring::hmac::{self, HMAC_SHA256, Key};
+use ring::hmac::{
+    HMAC_SHA256, Key, {self},
+};
 use std::{collections::BTreeMap, fs};
 
 const LABEL: &[u8] = b"quorate-trace/1";

@@ -5,10 +5,10 @@
 //! its handlers only in the first thread, which would sleep on.
 
 use super::{Thread, family::Family};
-use crate::program::descendants::{has_signal, stat_word};
+use crate::program::{descendants::stat_word, process_status::SignalSet};
 use nix::{sys::ptrace, unistd::Pid};
 use quorate_system::ptrace::{sender_of, signal_first_thread};
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
 /// Sending one of these again would affect all threads. Real-time signals are not passed on either.
 const JOB_CONTROL: [i32; 4] = [libc::SIGCONT, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
@@ -63,9 +63,9 @@ impl Signals {
 
 /// Whether a first thread lives, and would run a handler for a signal now.
 fn awaits(first: Thread, signal: i32) -> bool {
-    let status = fs::read(first.entry("status")).unwrap_or_default();
+    let status = first.status();
     let state = stat_word(&format!("/proc/{}/stat", first.0), 0);
     state.is_some_and(|state| state != "Z")
-        && has_signal(&status, "SigCgt:", signal) == Some(true)
-        && has_signal(&status, "SigBlk:", signal) == Some(false)
+        && status.has(SignalSet::Caught, signal)
+        && status.lacks(SignalSet::Blocked, signal)
 }

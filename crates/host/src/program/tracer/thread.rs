@@ -1,5 +1,6 @@
 //! Reads and writes the memory of a stopped thread. The program chooses every address.
 
+use crate::program::process_status::ProcessStatus;
 use nix::{
     sys::{
         ptrace,
@@ -34,27 +35,23 @@ impl Thread {
         self.entry(format_args!("fd/{}", argument as i32))
     }
 
-    /// Returns the last number after `label` in one of the thread's entries.
-    pub(super) fn number_in(self, name: impl std::fmt::Display, label: &str) -> Option<i32> {
-        self.numbers_in(name, label).pop()
+    pub(super) fn status(self) -> ProcessStatus {
+        ProcessStatus::at(self.entry("status"))
     }
 
-    /// Returns all numbers after `label` in one of the thread's entries.
-    pub(super) fn numbers_in(self, name: impl std::fmt::Display, label: &str) -> Vec<i32> {
-        let text = std::fs::read(self.entry(name)).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let line = text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default();
-        line.split_whitespace().map(str::parse).collect::<Result<_, _>>().unwrap_or_default()
+    /// Returns the number after `label` in the information on a descriptor.
+    pub(super) fn number_of_descriptor(self, descriptor: i32, label: &str) -> Option<i32> {
+        ProcessStatus::at(self.entry(format_args!("fdinfo/{descriptor}"))).numbers(label).pop()
     }
 
     /// Returns the thread's id in its own PID namespace.
     pub(super) fn seen_id(self) -> Option<u64> {
-        self.number_in("status", "NSpid:")?.try_into().ok()
+        self.status().numbers("NSpid:").pop()?.try_into().ok()
     }
 
     /// Returns the first thread of this one's process.
     pub(super) fn process(self) -> Option<Self> {
-        self.number_in("status", "Tgid:").map(|id| Self(Pid::from_raw(id)))
+        self.status().numbers("Tgid:").pop().map(|id| Self(Pid::from_raw(id)))
     }
 
     pub(super) fn read(self, address: u64, len: usize) -> Option<Vec<u8>> {

@@ -20,7 +20,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     fs::File,
-    io::{self, Read as _},
+    io::{
+        Read as _, {self},
+    },
     path::{Path, PathBuf},
 };
 

@@ -31,54 +31,24 @@ mod words;
 
 pub(crate) use filled::FILLED_FILE;
 pub(crate) use outside::OutsideWrites;
-pub(crate) use volumes::Volume;
 
 use super::{ProgramVersions, root::Layout};
 use crate::program::{
     FilesError, Image, ImageConfig, ImageRules, Profile,
-    descendants::has_signal,
-    files::{self, ROOTS},
-    rules::{mechanism::AGREED_HOME, user::ImageUser},
+    files::{self},
+    image_parts::{ImageCommand, ImageFolders, Volume},
+    rules::user::ImageUser,
 };
 use nix::sys::signal::Signal;
 use quorate_types::Digest;
-use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fs,
     ops::RangeInclusive,
     path::{Path, PathBuf},
     time::SystemTime,
 };
 use users::UserFiles;
-
-/// The first process of an image.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct ImageCommand {
-    pub(crate) words: Vec<String>,
-    pub(crate) stop_signal: i32,
-}
-
-/// What the sandbox needs to know of an image, besides its root.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct ImageFolders {
-    pub(crate) working: PathBuf,
-    pub(crate) volumes: Vec<Volume>,
-    /// The names of the version's further images.
-    pub(crate) hosts: Vec<String>,
-    /// A further image's own name. MariaDB's entrypoint deletes its root on a host `localhost`.
-    pub(crate) host_name: Option<String>,
-    /// Whether its `work` holds the states of those.
-    pub(crate) holds_further: bool,
-}
-
-impl ImageFolders {
-    /// Returns the paths at which the program sees its state.
-    pub(crate) fn of_state(&self) -> Vec<PathBuf> {
-        let volumes = self.volumes.iter().map(|volume| Path::new("/").join(&volume.target));
-        volumes.chain(ROOTS.map(|root| Path::new(AGREED_HOME).join(root))).collect()
-    }
-}
 
 /// How a stored image starts.
 #[derive(Clone, Debug)]
@@ -284,18 +254,6 @@ impl ImageStart {
         let all = self.folders.volumes.iter().flat_map(Volume::names).cloned().collect();
         if self.records_volumes && record.as_ref() != Some(&all) {
             filled::write(&work, &all, time).map_err(FilesError::at(&work))?;
-        }
-        Ok(())
-    }
-}
-
-impl ImageCommand {
-    /// Keeps the program from inheriting that its stop signal is ignored, as a shell arranges for a
-    /// job in the background. An idle handler has the same effect here, and is not inherited.
-    pub(crate) fn restore_stop_signal(&self) -> io::Result<()> {
-        let status = fs::read("/proc/self/status")?;
-        if has_signal(&status, "SigIgn:", self.stop_signal) == Some(true) {
-            drop(tokio::signal::unix::signal(self.stop_signal.into())?);
         }
         Ok(())
     }

@@ -7,7 +7,9 @@
 
 use crate::program::{
     FilesError,
-    files::{self, copy_entry, hash_entry, list_files},
+    files::{
+        copy_entry, hash_entry, list_files, {self},
+    },
 };
 use quorate_proof::sha256;
 use quorate_types::Digest;

@@ -14,7 +14,6 @@
 //! | `layers` | applies an image's layers |
 //! | `tree` | holds a root's entries, and writes them |
 //! | `layout`, `owners` | name the ways to unpack it, and keep an image's owners |
-//! | `lookup` | resolves paths inside a root |
 //! | `replaced` | deletes the files of roots that no longer run |
 //! | `stream`, `entries` | read an archive's bytes and its headers |
 
@@ -23,8 +22,6 @@ mod flat;
 pub(crate) mod image;
 mod layers;
 mod layout;
-mod lookup;
-mod owners;
 mod replaced;
 pub(super) mod stored;
 mod stream;
@@ -32,25 +29,26 @@ mod stream;
 mod tests;
 mod tree;
 
-pub use image::ImageConfig;
-pub(crate) use layers::USER_FILE_BYTES_MAX;
-pub(crate) use layout::{Layout, UnpackedRoot};
-pub(crate) use lookup::{Found, Lookup};
-#[cfg_attr(not(target_arch = "x86_64"), expect(unused_imports))]
-pub(crate) use owners::ImageOwners;
-
 use crate::{
-    program::{FilesError, Profile, files::hash_file},
+    program::{
+        FilesError, Profile,
+        files::{hash_file, lookup::Lookup},
+    },
     text::parse_digest,
 };
 use entries::{BYTES_MAX, refuse};
 use flat::FlatRoot;
+pub use image::ImageConfig;
 use image::ImageFile;
+pub(crate) use layers::USER_FILE_BYTES_MAX;
+pub(crate) use layout::{Layout, UnpackedRoot};
 use quorate_types::Digest;
 use std::{
     env,
     fs::File,
-    io::{self, Read as _},
+    io::{
+        Read as _, {self},
+    },
     path::{Path, PathBuf},
     sync::Arc,
 };

@@ -5,7 +5,9 @@ use super::{
     ProgramVersions, READY_FILE,
     backup::{check_hash, copy_own_parts},
     commands::link_commands,
-    linked::{self, LinkedFiles},
+    linked::{
+        LinkedFiles, {self},
+    },
 };
 use crate::program::{
     FilesError, Profile,

@@ -18,7 +18,9 @@ use quorate_system::files::{ignore_not_found, make_folder, rename, write};
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
+    fs::{
+        File, {self},
+    },
     io,
     path::{Path, PathBuf},
 };

@@ -2,7 +2,7 @@
 //! operator gave: the command line, the program's files, `PATH` and similar variables.
 
 use super::{super::super::files, Author, SHARED, Sandbox, entries, read_prefix, resolve};
-use crate::program::sandbox::environment::INHERITED;
+use crate::program::sandbox::access::INHERITED;
 use std::{
     collections::BTreeSet,
     env::split_paths,

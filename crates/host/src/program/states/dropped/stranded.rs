@@ -8,8 +8,11 @@ use super::{
     folders::{ProgramFolders, Walk, with_suffix},
 };
 use crate::program::{
-    FURTHER_FOLDER, ImageRules, ProgramPlan,
-    files::{self, ROOTS},
+    ImageRules, ProgramPlan,
+    files::{
+        ROOTS, {self},
+    },
+    image_parts::FURTHER_FOLDER,
     rules::mechanism::AGREED_HOME,
 };
 use quorate_gateway::{Audience, ProgramWarning};

@@ -5,8 +5,10 @@ use super::{
     shipped_mode, spare::Spare,
 };
 use crate::program::{
-    files::{self, Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local},
-    rules::edition::Behaviour,
+    edition::Behaviour,
+    files::{
+        Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local, {self},
+    },
     states::stamps::{ContentIds, HashCache, Stamp},
 };
 use quorate_replica::checkpoints::FileTime;
@@ -14,7 +16,9 @@ use quorate_system::files::short;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use std::{
     collections::BTreeMap,
-    fs::{self, Metadata, Permissions},
+    fs::{
+        Metadata, Permissions, {self},
+    },
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},

@@ -6,14 +6,18 @@
 
 use super::{Listing, Name, list_roots};
 use crate::program::{
-    files::{self, Holes, copy_entry_with, mirror},
-    rules::edition::Behaviour,
+    edition::Behaviour,
+    files::{
+        Holes, copy_entry_with, mirror, {self},
+    },
     states::stamps::{ContentIds, Stamp},
 };
 use quorate_system::files::short;
 use rustix::fs::{SeekFrom, flistxattr, seek};
 use std::{
-    fs::{self, File, Metadata},
+    fs::{
+        File, Metadata, {self},
+    },
     io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},

@@ -70,7 +70,7 @@ pub(super) fn plain_metadata(thread: Thread, start: &Path, path: &Path) -> Optio
         }
         // The last of a thread's user ids is that for files.
         let mut is_owner = || {
-            *user.get_or_insert_with(|| thread.number_in("status", "Uid:"))
+            *user.get_or_insert_with(|| thread.status().numbers("Uid:").pop())
                 == Some(found.uid().cast_signed())
         };
         let may_search = found.mode() & 0o111 == 0o111 || found.mode() & 0o100 != 0 && is_owner();

@@ -219,7 +219,7 @@ impl Wait {
         }
         let mut count = u64::from(self.arguments[0] as u32);
         if count > TABLE_SIZE_MIN {
-            count = count.min(thread.number_in("status", "FDSize:")?.try_into().ok()?);
+            count = count.min(thread.status().numbers("FDSize:").pop()?.try_into().ok()?);
         }
         let zeros = vec![0; count.div_ceil(64) as usize * 8];
         let mut sets = self.arguments[1..4].iter().filter(|address| **address != 0);

@@ -5,19 +5,23 @@
 //! attributes that a fetched state would lack.
 
 use super::{
-    ImageStart, ProgramVersions, Volume, changes::is_opaque, filled, further,
-    volumes::create_folder,
+    ImageStart, ProgramVersions, changes::is_opaque, filled, further, volumes::create_folder,
 };
 use crate::program::{
     FilesError, Profile,
-    files::{self, Holes, copy_entry_with},
+    files::{
+        Holes, copy_entry_with, {self},
+    },
+    image_parts::Volume,
 };
 use quorate_system::files::{ignore_not_found, short};
 use quorate_types::{Digest, UnixMillis};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
-    fs::{self, Metadata},
+    fs::{
+        Metadata, {self},
+    },
     io,
     os::unix::fs::{FileTypeExt as _, MetadataExt as _},
     path::{Path, PathBuf},

@@ -1,10 +1,10 @@
 //! Finds the volumes that an image and the options ask for, and says where those may be a mistake.
 
-use super::Volume;
 use crate::program::{
     Image, ImageRules, ProfileChange,
+    files::lookup::{Found, Lookup as _},
+    image_parts::Volume,
     rules::volumes::{is_reserved, plain},
-    versions::root::{Found, Lookup as _},
 };
 use std::{collections::BTreeSet, path::Path};
 

@@ -11,21 +11,20 @@
 
 use super::{ImageStart, volumes::create_folder, words};
 use crate::program::{
-    FilesError, FurtherImage, Image, Profile, RootId, files, parse_digest,
-    versions::ProgramVersions,
+    FilesError, FurtherImage, Image, Profile, RootId, files, image_parts::FURTHER_FOLDER,
+    parse_digest, versions::ProgramVersions,
 };
 use quorate_types::Digest;
 use std::{
     collections::BTreeMap,
-    fs::{self, File, Permissions},
+    fs::{
+        File, Permissions, {self},
+    },
     io,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     time::SystemTime,
 };
-
-/// The folder in `work` that holds the states of the further images.
-pub const FURTHER_FOLDER: &str = "quorate";
 
 const MARK: &str = ".images";
 

@@ -1,7 +1,7 @@
 //! Checks the files that a version ships beside its image.
 
-use super::further::{FURTHER_FOLDER, folder_is_taken};
-use crate::program::{FilesError, files::find_outward_link};
+use super::further::folder_is_taken;
+use crate::program::{FilesError, files::find_outward_link, image_parts::FURTHER_FOLDER};
 use std::path::Path;
 
 /// Refuses a folder of `--files` with which no replica would start an image.

@@ -1,8 +1,9 @@
 //! Looks up an image's user in its own `etc/passwd` and `etc/group`, as a container's runtime does.
 
 use crate::program::{
+    files::lookup::Lookup as _,
     rules::user::{AGREED_ID, ImageUser, Owner},
-    versions::root::{Lookup as _, USER_FILE_BYTES_MAX},
+    versions::root::USER_FILE_BYTES_MAX,
 };
 use std::{fs::File, io::Read as _, path::Path};
 

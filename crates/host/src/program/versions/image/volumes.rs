@@ -6,31 +6,24 @@
 
 use crate::program::{
     FilesError, ImageRules,
-    files::{self, copy_entry},
+    files::{
+        copy_entry,
+        lookup::{Found, Lookup},
+        {self},
+    },
+    image_parts::Volume,
     rules::volumes::is_reserved,
-    versions::root::{Found, Lookup},
 };
-use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
-    fs::{self, Permissions},
+    fs::{
+        Permissions, {self},
+    },
     io,
     os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     time::SystemTime,
 };
-
-/// A volume that is not inside another. Its paths are relative.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Volume {
-    /// Its folder below `work`.
-    pub(crate) name: PathBuf,
-    /// Where that leads in the image, without links.
-    pub(crate) target: PathBuf,
-    /// The names of the volumes inside it.
-    #[serde(skip)]
-    inner: Vec<PathBuf>,
-}
 
 impl Volume {
     pub(super) fn place_all(

@@ -12,7 +12,9 @@ use crate::program::{
     Profile,
     files::list_entries,
     versions::{
-        linked::{self, LinkedFiles},
+        linked::{
+            LinkedFiles, {self},
+        },
         untrusted,
     },
 };
@@ -23,8 +25,12 @@ use quorate_types::Digest;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fs::{self, File, Permissions},
-    io::{self, Read},
+    fs::{
+        File, Permissions, {self},
+    },
+    io::{
+        Read, {self},
+    },
     os::unix::{
         ffi::{OsStrExt as _, OsStringExt as _},
         fs::{PermissionsExt as _, symlink},

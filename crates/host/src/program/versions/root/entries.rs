@@ -1,9 +1,14 @@
 //! Reads the headers of a tar archive that nobody trusts.
 
-use crate::program::rules::user::Owner;
+use crate::program::{
+    files::lookup::{PATH_BYTES_MAX, check_path_length},
+    rules::user::Owner,
+};
 use std::{
     cell::Cell,
-    io::{self, Read, Seek, SeekFrom},
+    io::{
+        Read, Seek, SeekFrom, {self},
+    },
     path::{Component, Path, PathBuf},
 };
 use tar::EntryType;
@@ -11,7 +16,6 @@ use tar::EntryType;
 /// The limits of a root. Bytes count after decompression.
 pub(super) const BYTES_MAX: u64 = 16 << 30;
 const ENTRIES_MAX: usize = 500_000;
-const PATH_BYTES_MAX: usize = 1_024;
 
 /// The most bytes in the headers of one entry.
 const HEADER_BYTES_MAX: usize = 1 << 20;
@@ -83,13 +87,6 @@ pub(super) fn damaged() -> io::Error {
 /// A parser's own errors quote the file, which may be anything. The system's errors stay.
 pub(super) fn unquoted(error: io::Error) -> io::Error {
     if error.raw_os_error().is_some() { error } else { damaged() }
-}
-
-pub(super) fn check_path_length(path: &Path) -> io::Result<()> {
-    if path.as_os_str().len() > PATH_BYTES_MAX {
-        return refuse(format!("a path in it has more than {PATH_BYTES_MAX} bytes"));
-    }
-    Ok(())
 }
 
 pub(super) fn check_count(entries: usize) -> io::Result<()> {

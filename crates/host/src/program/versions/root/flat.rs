@@ -2,16 +2,20 @@
 
 use super::{
     entries::{BYTES_MAX, Entries, refuse},
-    lookup::{Found, Lookup as _},
     stream::Section,
     tree::Tree,
 };
-use crate::program::rules::user::{HOSTS_FILE, USER_FILES};
+use crate::program::{
+    files::lookup::{Found, Lookup as _},
+    rules::user::{HOSTS_FILE, USER_FILES},
+};
 use object::elf::{ELFMAG, EM_386, EM_AARCH64, EM_ARM, EM_X86_64, Machine};
 use std::{
     env::consts::ARCH,
     fs::File,
-    io::{self, Read as _},
+    io::{
+        Read as _, {self},
+    },
     path::Path,
 };
 

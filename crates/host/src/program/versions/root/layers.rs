@@ -12,12 +12,14 @@
 use super::{
     entries::{Content, Entry},
     layout::Layout,
-    lookup::{Found, Lookup as _},
     tree::Tree,
 };
-use crate::program::rules::{
-    user::{AGREED_ID, HOSTS_FILE, USER_FILES},
-    volumes::RESERVED_FOLDERS,
+use crate::program::{
+    files::lookup::{Found, Lookup as _},
+    rules::{
+        user::{AGREED_ID, HOSTS_FILE, USER_FILES},
+        volumes::RESERVED_FOLDERS,
+    },
 };
 use std::{
     collections::BTreeSet,

@@ -5,18 +5,24 @@
 
 use super::{
     entries::{Content, Entries, Entry, check_count, damaged, refuse},
-    lookup::{Found, Lookup},
-    owners::ImageOwners,
     stream::Section,
 };
 use crate::program::{
-    files::{make_pipe, set_exact_time},
+    files::{
+        lookup::{Found, Lookup},
+        make_pipe, set_exact_time,
+    },
+    owners::ImageOwners,
     rules::user::Owner,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File, Permissions},
-    io::{self, Read as _, Seek as _, SeekFrom},
+    fs::{
+        File, Permissions, {self},
+    },
+    io::{
+        Read as _, Seek as _, SeekFrom, {self},
+    },
     ops::Bound,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},

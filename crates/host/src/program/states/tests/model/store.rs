@@ -2,7 +2,9 @@
 
 use crate::program::{
     Profile, ProgramPlan,
-    files::{self, ROOTS},
+    files::{
+        ROOTS, {self},
+    },
     states::{
         KEPT_PREFIX, KeptStates, NextState, PackedState,
         kept_layer::KeptLayer,

@@ -1,6 +1,5 @@
 //! Resolves paths inside a root. Its links never lead to the machine's files.
 
-use super::entries::{check_path_length, refuse};
 use std::{
     io,
     path::{Component, Path, PathBuf},
@@ -8,6 +7,9 @@ use std::{
 
 /// The most links in one path, as in Linux.
 const LINKS_MAX: usize = 40;
+
+/// The longest path in a root.
+pub(crate) const PATH_BYTES_MAX: usize = 1_024;
 
 pub(crate) enum Found {
     Nothing,
@@ -43,7 +45,7 @@ pub(crate) trait Lookup {
             }
             return Ok(resolved);
         }
-        refuse(format!("its path {path:?} leads through too many links"))
+        Err(io::Error::other(format!("its path {path:?} leads through too many links")))
     }
 }
 
@@ -57,4 +59,11 @@ impl Lookup for Path {
             Err(_) => Found::Nothing,
         }
     }
+}
+
+pub(crate) fn check_path_length(path: &Path) -> io::Result<()> {
+    if path.as_os_str().len() > PATH_BYTES_MAX {
+        return Err(io::Error::other(format!("a path in it has more than {PATH_BYTES_MAX} bytes")));
+    }
+    Ok(())
 }

@@ -1,11 +1,11 @@
 //! Checks that this machine offers what a version needs.
 
-use super::Probe;
 use crate::program::{
-    FilesError, KernelFeatures, Mechanism, Profile, ProgramError, files, threads,
-    versions::ProgramVersions,
+    FilesError, KernelFeatures, Mechanism, Profile, ProgramError, files,
+    rules::profile::AGREED_DESCRIPTORS, sandbox::Probe, threads, versions::ProgramVersions,
 };
 use quorate_system::locked;
+use rustix::process::{Resource, getrlimit};
 use std::{collections::BTreeMap, fs, io, sync::Mutex};
 
 impl Mechanism {
@@ -69,6 +69,24 @@ impl Profile {
         self.check_descriptors()?;
         self.mechanisms.iter().try_for_each(|mechanism| mechanism.check_for(self))
     }
+
+    /// Returns the program's limit, unless it inherits one.
+    pub(crate) fn descriptors(&self) -> Option<u64> {
+        self.behaviour().limits_descriptors.then_some(AGREED_DESCRIPTORS)
+    }
+
+    /// Checks that this process could give a program its limit.
+    pub(crate) fn check_descriptors(&self) -> Result<(), ProgramError> {
+        self.check_hard_limit(getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX))
+    }
+
+    fn check_hard_limit(&self, limit: u64) -> Result<(), ProgramError> {
+        if self.descriptors() > Some(limit) {
+            Err(ProgramError::FewDescriptors(limit))
+        } else {
+            Ok(())
+        }
+    }
 }
 
 impl ProgramVersions {
@@ -81,5 +99,17 @@ impl ProgramVersions {
             files::remove_written(&folder).and(outcome)?.map(drop).map_err(io::Error::other)
         };
         probe().map_err(FilesError::at(self.path()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_edition_3_refuses_a_machine_with_a_lower_limit() {
+        let check = |edition, limit| Profile { edition, ..Profile::NEWEST }.check_hard_limit(limit);
+        assert_eq!(check(3, 4_096).unwrap_err().code(), "descriptors-few");
+        assert!(check(3, AGREED_DESCRIPTORS).is_ok() && check(2, 4_096).is_ok());
     }
 }

@@ -4,9 +4,7 @@
 //! `docs/internals/formats.md` defines each difference. Logs replay through all of them, so a row
 //! never changes once its edition is released.
 
-use crate::program::files;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
 
 /// The edition of new chains.
 pub(crate) const NEWEST: u8 = 5;
@@ -185,10 +183,5 @@ impl Behaviour {
     /// Returns the behaviour of a program without an image.
     pub(crate) const fn of_edition(edition: u8) -> Self {
         Self::of(Basis { edition, folder: true, image: false })
-    }
-
-    /// Whether a file keeps its real time, which Python compares with that in a compiled file.
-    pub(crate) fn keeps_real_time(self, path: &Path) -> bool {
-        !self.dates_python && files::is_python(path)
     }
 }

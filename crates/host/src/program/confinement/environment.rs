@@ -1,7 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{Profile, files};
+use crate::program::{Profile, files, sandbox::access::INHERITED};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -30,9 +30,6 @@ const FIXED: &[(&str, &str)] = &[
     ("NO_UPDATE_NOTIFIER", "1"),
     ("CI", "1"),
 ];
-
-/// The variables that locate installed tools. They are copied from the replica's environment.
-pub(crate) const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
 /// An image was built for a container, which has none of these.
 const OMITTED_IN_IMAGES: [&str; 5] = ["CI", "HOST", "LC_ALL", "PORT", "PWD"];

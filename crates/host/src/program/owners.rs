@@ -21,14 +21,14 @@ struct ListedOwner {
 #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
 impl ImageOwners {
     /// Adds an entry. Its folder must have been added before.
-    pub(super) fn add(&mut self, path: &Path, owner: Owner, is_file: bool) {
+    pub(crate) fn add(&mut self, path: &Path, owner: Owner, is_file: bool) {
         let is_shared = is_file && owner.user == 0 && owner.group != 0;
         if is_shared || self.of(path) != owner {
             self.0.insert(path.as_os_str().as_bytes().to_vec(), ListedOwner { owner, is_shared });
         }
     }
 
-    pub(super) fn write(&self, file: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, file: &Path) -> io::Result<()> {
         fs::write(file, borsh::to_vec(self)?)
     }
 

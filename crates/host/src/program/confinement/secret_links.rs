@@ -1,7 +1,9 @@
 //! Finds where the links among a member's keys and data lead. Their targets hold its secrets too.
 
-use super::access::{LINKS_MAX, resolve};
-use crate::program::SecretFolders;
+use crate::program::{
+    SecretFolders,
+    sandbox::access::{LINKS_MAX, resolve},
+};
 use std::{
     collections::BTreeSet,
     fs, io,

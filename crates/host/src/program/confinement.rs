@@ -1,0 +1,96 @@
+//! Derives the surroundings of a start from its plan.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | fills in the [`Sandbox`] |
+//! | `secret_links` | finds the targets of links among keys and data, which stay closed |
+//! | `environment` | lists the program's variables |
+//! | `machine` | checks that this machine offers what a version needs |
+
+pub(super) mod environment;
+mod machine;
+mod secret_links;
+
+use super::{
+    Author, KernelFeatures, Mechanism, ProgramPlan,
+    port::ProgramPorts,
+    sandbox::{
+        Sandbox,
+        access::{self, AccessList},
+    },
+    versions::{ProgramVersions, image::ImageStart, linked},
+};
+use std::{
+    env, io,
+    path::{PathBuf, absolute},
+};
+use tracing::warn;
+
+impl Sandbox {
+    /// Returns the sandbox for a program that will listen on `ports`, or `None` without Landlock.
+    pub(super) fn of(
+        plan: &ProgramPlan,
+        ports: &ProgramPorts,
+        image: Option<&ImageStart>,
+    ) -> io::Result<Option<Self>> {
+        let kernel = KernelFeatures::get()?;
+        let exceptions = plan.exceptions.with_environment()?;
+        kernel.warn_once(&exceptions);
+        // A socket may be created later, so this is not an error.
+        for path in exceptions.open.iter().filter(|path| !path.exists()) {
+            warn!(path = %path.display(), "a path in `open` does not exist");
+        }
+        if plan.author == Author::Stranger {
+            kernel.check_holds_stranger(&exceptions)?;
+        }
+        if plan.author == Author::Rehearser && !kernel.has_mounts() {
+            return Err(io::Error::other("a rehearsal needs namespaces"));
+        }
+        if !kernel.has_landlock() {
+            return Ok(None);
+        }
+        let sandbox = Self::with_paths(plan)?;
+        Ok(Some(Self {
+            kernel: kernel.clone().requiring_pids(sandbox.is_equal),
+            closed_ports: plan.closed_ports.clone(),
+            ports: [ports.spares(), vec![ports.main.number()], ports.own_exposed.clone()].concat(),
+            exposed_ports: ports.exposed.table().into_values().collect(),
+            is_offline: plan.rules().has(Mechanism::Offline) || plan.author == Author::Stranger,
+            gate_port: plan.gate_port,
+            // The folder of a further image does not lie beside the store.
+            root: image.map(|image| access::resolve(&image.root)).or(sandbox.root.clone()),
+            image: image.map(|image| image.folders.clone()),
+            ..sandbox
+        }))
+    }
+
+    /// Returns the part of the sandbox that decides on paths.
+    fn with_paths(plan: &ProgramPlan) -> io::Result<Self> {
+        let root = plan
+            .rules()
+            .unpacked_root()
+            .map(|root| ProgramVersions::beside(&plan.home).roots().files(root));
+        let files = plan.files.as_ref().map(absolute).transpose()?;
+        let linked_files = files.as_deref().map(linked::folder_of);
+        let linked = plan.secret_folders.link_targets(&plan.home)?;
+        Ok(Self {
+            is_equal: plan.rules().has(Mechanism::Namespaces),
+            behaviour: plan.rules().behaviour(),
+            home: absolute(&plan.home)?,
+            files,
+            linked_files: linked_files.filter(|folder| folder.exists()),
+            user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
+            user_temporary: env::temp_dir(),
+            root: root.map(access::resolve),
+            closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
+            author: plan.author,
+            exceptions: plan.exceptions.with_environment()?,
+            ..Self::default()
+        })
+    }
+
+    /// Returns the machine's files and folders that a program may read.
+    pub(super) fn readable(plan: &ProgramPlan) -> io::Result<Vec<PathBuf>> {
+        Ok(AccessList::of(&Self::with_paths(plan)?, plan.line(), |name| env::var_os(name))?.open)
+    }
+}
