@@ -8,9 +8,6 @@
 //! | `problems` | lists the faults of this member |
 //! | `members`, `policies` | follow proposals to change members; serve the policies of all groups |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
-//! | `deploy` | stores a new version of the service's program, and submits its acceptance |
-//! | `checkpoints` | rehearses checkpoints of that program, and votes for them |
-//! | `unused_versions` | has the versions deleted that nothing needs |
 //! | `acceptance` | submits an operator's acceptance of a replay difference |
 //! | `base_server` | serves the sequencers of layer 2 over their links |
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
@@ -24,9 +21,7 @@ pub(crate) mod acceptance;
 pub(crate) mod aggregates;
 pub(crate) mod backend;
 pub(crate) mod base_server;
-pub(crate) mod checkpoints;
 pub(crate) mod current;
-pub(crate) mod deploy;
 mod members;
 pub(crate) mod outbox;
 mod policies;
@@ -38,4 +33,3 @@ pub(crate) mod router;
 pub(crate) mod sequencers;
 mod sites;
 pub(crate) mod ticks;
-pub(crate) mod unused_versions;

@@ -15,6 +15,7 @@
 //! | [`mod@run`] | assembles a replica from its configuration, and stops it |
 //! | `sequencer` | runs a sequencer of layer 2: [`run_sequencer`] |
 //! | `process` | starts and stops a process, and opens its listeners |
+//! | `program` | deploys versions of the service's program, and votes for its checkpoints |
 //! | `api` | serves the gateway and the operations listener |
 //! | `driver` | runs the replica, and carries out its effects once its records are durable |
 //! | [`cometbft`] | runs CometBFT, if that is the ordering engine |
@@ -44,19 +45,17 @@ mod ordering_group;
 mod other_groups;
 mod peers;
 mod process;
+mod program;
 pub mod run;
 mod sequencer;
 mod status;
 mod storage;
 mod tasks;
 
-pub use api::{
-    acceptance::sign_acceptance,
-    deploy::{sign_version, sign_version_with},
-    published::exchange_json,
-};
+pub use api::{acceptance::sign_acceptance, published::exchange_json};
 pub use error::RunError;
 pub use other_groups::followed::Followed;
+pub use program::deploy::{sign_version, sign_version_with};
 pub use run::{Ended, RunOptions, run};
 pub use sequencer::run_sequencer;
 pub use status::evidence::{EvidenceFile, evidence_in};

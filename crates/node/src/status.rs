@@ -11,6 +11,7 @@
 //! | `disk_watch` | notices a disk that is full, or does not answer |
 
 pub(crate) mod deadlines;
+pub(crate) mod deployments;
 pub(crate) mod disk_use;
 pub(crate) mod disk_watch;
 mod epoch;
@@ -28,8 +29,10 @@ use quorate_gateway::{DivergentReplica, Problem, Timing};
 use quorate_host::{InstanceMetrics, InstanceState};
 use quorate_protocol::{Accusation, dqbft::LaneStatus};
 use quorate_replica::{Comparison, ReplicaStatus};
-use quorate_system::metrics::Counter;
-use quorate_system::{locked, metrics::Exposition};
+use quorate_system::{
+    locked,
+    metrics::{Counter, Exposition},
+};
 use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
 use serde_json::json;
 use std::{

@@ -3,10 +3,11 @@
 use crate::tree::{TextFile, assert_none, files};
 
 /// The modules of `node`. Each may use only those after it.
-const NODE_LAYERS: [&str; 17] = [
+const NODE_LAYERS: [&str; 18] = [
     "run",
     "sequencer",
     "process",
+    "program",
     "api",
     "driver",
     "cometbft",

@@ -23,8 +23,8 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_ledger::Disk;
-use quorate_replica::instance::HarmlessReads;
-use quorate_types::Index;
+use quorate_replica::instance::{CallLog as _, HarmlessReads, InstanceTracker};
+use quorate_types::{Call, Index};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -127,6 +127,50 @@ impl OwnProgram {
         self.was_called
     }
 
+    /// Scans the log up to the instance's next request. Returns whether a switch is due.
+    pub(crate) fn scan<D: Disk>(
+        &mut self,
+        history: &CallHistory<D>,
+        tracker: &mut InstanceTracker,
+        mut layer2: Option<&mut Unbatcher>,
+    ) -> Result<bool, StateLoss> {
+        let schedule = &mut self.schedule;
+        let end = history.end();
+        schedule.follow_epochs()?;
+        while !schedule.is_switch_due() && schedule.scanned() < end {
+            let item = history.item(schedule.scanned())?;
+            if !tracker.has_passed(schedule.scanned()) {
+                if history.call_at(schedule.scanned(), &item)?.is_some() {
+                    break;
+                }
+                tracker.pass(schedule.scanned());
+            }
+            schedule.scan_entry(history.rules.version, &item, layer2.as_deref_mut());
+        }
+        if !schedule.is_switch_due() && !schedule.awaits_epoch() {
+            self.metrics.first.publish_reach(schedule.scanned());
+        }
+        Ok(schedule.is_switch_due())
+    }
+
+    /// Spares the scan those of a slot's calls that the instance has passed. A scan that began
+    /// behind a withheld call would pass that too. A layer 2 must see the end of every slot.
+    pub(crate) fn skip_passed(&mut self, calls: &[Call], tracker: &InstanceTracker) {
+        if self.has_layer2 {
+            return;
+        }
+        for call in calls.iter().filter(|call| tracker.has_passed(call.index)) {
+            self.schedule.skip(call.index);
+        }
+        let is_in_order = self.schedule.scanned() <= tracker.next();
+        debug_assert!(is_in_order || tracker.is_lost(), "the scan follows the instance");
+    }
+
+    /// Fails if the start has filled the disk.
+    pub(crate) fn check_room(&self) -> Result<(), StateLoss> {
+        self.metrics.disk.check_after()
+    }
+
     /// Restarts the program and the layer from the newest kept state.
     pub(crate) async fn start<D: Disk>(
         &mut self,
@@ -190,6 +234,7 @@ impl OwnProgram {
 
     /// Stops the program, and keeps its files and the layer at the switch that is due.
     pub(crate) async fn switch(&mut self, layer2: Option<&Unbatcher>) -> Result<(), StateLoss> {
+        let before = self.schedule.version();
         // The layer's last entries may have needed no call, so nothing else shows such an exit.
         if let Some(exit) = self.process.try_wait()
             && self.has_layer2
@@ -204,7 +249,14 @@ impl OwnProgram {
         if self.was_called && !self.has_layer2 {
             self.wait_for_next_version().await?;
         }
-        self.schedule.switch(self.was_called, layer2).await
+        self.schedule.switch(self.was_called, layer2).await?;
+        let next = self.schedule.scanned().0;
+        if self.schedule.version() == before {
+            info!(next, "restarting the service's program at a checkpoint");
+        } else {
+            info!(next, "switching to a new version of the service's program");
+        }
+        Ok(())
     }
 
     /// Waits for a missing version that the state depends on, or else for the others' state.

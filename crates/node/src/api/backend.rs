@@ -3,7 +3,6 @@
 use super::aggregates::Aggregates;
 use crate::{
     api::{
-        deploy,
         published::PublishedLog,
         router::Router,
         sequencers::{self, SequencerPoller},
@@ -18,7 +17,7 @@ use crate::{
     ordering_group::OrderingGroup,
     other_groups::followed::Followed,
     peers::{carrier::BodyCarrier, faults::Faults, secret_copies::SecretCopies},
-    status::{LatestStatus, NodeStatus, disk_use::DiskUse, reachability::names},
+    status::{LatestStatus, NodeStatus, deployments, disk_use::DiskUse, reachability::names},
     storage::pruning::PruningStatus,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -127,7 +126,7 @@ impl Node {
     }
 
     /// Returns the reason why the replica could not answer a request now.
-    pub(super) fn not_ready_reason(
+    pub(crate) fn not_ready_reason(
         &self,
         latest: &LatestStatus,
         audience: Audience,
@@ -367,7 +366,7 @@ impl Node {
             agreed_time_ahead_ms: ahead_ms(&latest),
             problems: self.problems(instance.as_ref(), audience),
             instance,
-            deployment: deploy::status(&self.deployments(), config.committee()),
+            deployment: deployments::status(&self.deployments(), config.committee()),
             answers: self.answers(),
             log: self.log(),
             lanes: latest.lanes.iter().map(lane).collect(),
@@ -715,7 +714,7 @@ impl Node {
     }
 
     /// A deployment runs any command, so even a development chain trusts only its own user.
-    pub(super) fn needs_signature(&self, sender: Audience) -> bool {
+    pub(crate) fn needs_signature(&self, sender: Audience) -> bool {
         !self.config.file().development || sender != Audience::Operators
     }
 

@@ -9,14 +9,12 @@ use crate::{
     api::{
         backend::{Node, NodeParts},
         base_server,
-        checkpoints::vote_for_checkpoints,
         outbox::Deliveries,
         probes::order_probes,
         published::PublishedLog,
         router::Router,
         sequencers::SequencerPoller,
         ticks::order_ticks,
-        unused_versions::delete_unused_versions,
     },
     cometbft::{CometBft, CometBftStatus},
     counter::CounterProcess,
@@ -30,6 +28,7 @@ use crate::{
     inbox::{Inbox, Notice},
     other_groups::{followed::Followed, sibling},
     peers::{carrier::BodyCarrier, pages::PageSender},
+    program::{checkpoints::vote_for_checkpoints, unused_versions::delete_unused_versions},
     status::{NodeStatus, disk_use::DiskUse, evidence::Evidence, reachability::Reachability},
     storage::{
         keys::{membership, verifier},

@@ -5,10 +5,7 @@ use super::{
     report::{self, role_name},
     waiters::Awaited,
 };
-use crate::{
-    api::{backend::blocking, deploy},
-    status::disk_use::DiskUse,
-};
+use crate::{api::backend::blocking, program::deploy, status::disk_use::DiskUse};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::SequencerConfig;
 use quorate_crypto::SecretKey;

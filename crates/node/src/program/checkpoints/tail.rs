@@ -7,7 +7,7 @@ use quorate_types::{Committee, Index, LogItem, ReplicaId, UnixMillis};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-pub(in crate::api) struct Tail {
+pub(in crate::program) struct Tail {
     /// The first entry after the switch.
     pub(super) since: Index,
     /// The first entry that has not been read.
@@ -23,7 +23,7 @@ pub(in crate::api) struct Tail {
 }
 
 impl Tail {
-    pub(in crate::api) fn new(since: Index) -> Self {
+    pub(in crate::program) fn new(since: Index) -> Self {
         Self {
             since,
             next: since,
@@ -35,7 +35,7 @@ impl Tail {
         }
     }
 
-    pub(in crate::api) fn add(&mut self, chain: ChainRules, entry: Index, item: &LogItem) {
+    pub(in crate::program) fn add(&mut self, chain: ChainRules, entry: Index, item: &LogItem) {
         self.next = entry.next();
         if item.entry.starts_with("quorate-policy/") {
             self.votes.clear();
@@ -59,7 +59,11 @@ impl Tail {
         }
     }
 
-    pub(in crate::api) fn voters(&self, since: Index, committee: Committee) -> CheckpointVoters {
+    pub(in crate::program) fn voters(
+        &self,
+        since: Index,
+        committee: Committee,
+    ) -> CheckpointVoters {
         let mut voters = CheckpointVoters::new(committee);
         for ((replica, kind), _named) in
             self.votes.iter().filter(|(_voter, named)| **named == since)
@@ -70,11 +74,11 @@ impl Tail {
     }
 
     /// Whether a switch follows without any further vote.
-    pub(in crate::api) fn is_decided(&self, committee: Committee) -> bool {
+    pub(in crate::program) fn is_decided(&self, committee: Committee) -> bool {
         self.has_decision || self.voters(self.since, committee).decision().is_some()
     }
 
-    pub(in crate::api) fn has_cast(
+    pub(in crate::program) fn has_cast(
         &self,
         CheckpointVote { replica, since, kind }: CheckpointVote,
     ) -> bool {

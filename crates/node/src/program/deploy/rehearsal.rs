@@ -1,6 +1,6 @@
 //! Rehearses a deployment, and refuses to vote for one that may lose data or does not start.
 
-use super::{missing::follows_correct_member, outdated, waiting::wait_without_limit};
+use super::{decision::follows_correct_member, outdated, waiting::wait_without_limit};
 use crate::api::backend::{Node, blocking};
 use quorate_gateway::{NewVersion, ProgramWarning, Rehearsal};
 use quorate_host::{

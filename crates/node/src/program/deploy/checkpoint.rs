@@ -10,7 +10,7 @@ use super::{
     rehearsal::{Backing, judge},
     waiting::{CATCH_UP_TIMEOUT, wait_until, wait_without_limit},
 };
-use crate::api::{backend::Node, checkpoints::tail::Tail};
+use crate::{api::backend::Node, program::checkpoints::tail::Tail};
 use quorate_gateway::{
     AcceptedVersion, DeploymentStatus, NewVersion, ProgramWarning, Rehearsal, StagedVersion,
 };

@@ -4,22 +4,20 @@
 mod again;
 mod calls;
 mod checkpoint;
+mod decision;
 mod dropped;
-mod missing;
 mod own_acceptance;
 mod rehearsal;
 mod start;
 mod waiting;
 
 use crate::api::backend::{Node, blocking};
+use decision::{Action, Facts, accepted_by_correct_member, decide};
 use dropped::check_dropped;
 use own_acceptance::OwnAcceptance;
 use quorate_config::{AnswerRules, START_WAIT_MS_MAX};
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
-use quorate_gateway::{
-    AcceptedVersion, Audience, DeploymentStatus, NewVersion, RemovedFiles, StagedVersion,
-    UnusedStart,
-};
+use quorate_gateway::{Audience, NewVersion, RemovedFiles, StagedVersion, UnusedStart};
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{
@@ -171,27 +169,6 @@ fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     domain.statement("quorate-new-version/6", &(fields, readiness, options))
 }
 
-/// Returns the status of deployments, or `None` before the first one is proposed.
-pub(crate) fn status(
-    deployments: &Deployments,
-    committee: quorate_types::Committee,
-) -> Option<DeploymentStatus> {
-    let accepted = deployments.accepted.iter();
-    let accepted = accepted.filter(|(replica, it)| it.version != deploy::withdrawal(**replica));
-    let accepted = accepted.map(|(replica, accepted)| AcceptedVersion {
-        replica: replica.0,
-        version: accepted.version.to_string(),
-    });
-    (*deployments != Deployments::default()).then(|| DeploymentStatus {
-        count: deployments.count,
-        version: deployments.version.map(|version| version.to_string()),
-        decided: deployments.version.map(|_| deployments.decided.0),
-        accepted: accepted.collect(),
-        needed: committee.quorum_min(),
-        needed_sites: committee.has_sites().then(|| committee.site_majority()),
-    })
-}
-
 impl Node {
     /// Implements [`quorate_gateway::OperationsBackend::deploy`].
     pub(crate) async fn add_version(
@@ -211,62 +188,74 @@ impl Node {
         plan: &ProgramPlan,
         new: NewVersion,
     ) -> Result<StagedVersion, Refusal> {
-        // If the log requires a version that this replica lacks, adding it proposes nothing.
-        let missing = self.status.instance().and_then(|instance| {
+        let awaited = self.status.instance().and_then(|instance| {
             instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
         });
         let current = self.status.instance().and_then(|instance| instance.version());
         let decided = current.into_iter().chain(self.deployments().version).collect();
         let versions = ProgramVersions::beside(&plan.home);
-        let accepted = self.accepted_by_correct_member(&self.deployments());
+        let voter = (self.config.me(), self.config.committee());
+        let accepted = accepted_by_correct_member(&self.deployments(), voter);
         let (version, is_new) = store(versions.clone(), new.clone(), decided, accepted).await?;
-        let deployments = self.deployments();
-        let running = deployments.version.or_else(|| self.status.instance()?.version());
-        let is_running = running == Some(version) || missing == Some(version);
-        let own = OwnAcceptance::find(&self.config.data(), self.config.me(), &deployments);
-        let withdrawal = deploy::withdrawal(self.config.me());
-        // To deploy the running version is to roll back. A replica that is a quorum by itself would
-        // decide its withdrawal.
-        let withdraws = running == Some(version)
-            && own.is_some_and(|own| !own.is_logged_for(withdrawal))
-            && self.config.committee().quorum_min() > 1;
-        let proposes = !is_running && !own.is_some_and(|own| own.is_logged_for(version));
+
+        let deployments = &self.deployments();
+        let own = OwnAcceptance::find(&self.config.data(), self.config.me(), deployments);
+        // The instance notices only after a while that a version is missing, or has arrived.
+        let mut needed = awaited.into_iter().chain(deployments.version);
+        let action = decide(Facts {
+            version,
+            deployments,
+            voter,
+            running: deployments.version.or_else(|| self.status.instance()?.version()),
+            awaited,
+            lacked: needed.find(|needed| !versions.is_complete(needed)),
+            own,
+            is_learner: self.config.joining().is_some(),
+            may_lack_version: new.unchecked || new.again.is_some(),
+        });
         let mut staged = StagedVersion {
             version: version.to_string(),
             // Only the root or the variables may have been missing.
-            is_new: is_new || missing == Some(version),
-            is_running,
-            withdraws,
+            is_new: is_new || awaited == Some(version),
+            is_running: matches!(action, Action::Store | Action::Withdraw),
+            withdraws: action == Action::Withdraw,
             ..StagedVersion::default()
         };
-        // A member must always be able to add a decided version.
-        if proposes {
-            // The instance notices only after a while that a version is missing, or has arrived.
-            let mut needed = missing.into_iter().chain(deployments.version);
-            let lacked = needed.find(|needed| !versions.is_complete(needed));
-            self.check_may_vote(version, lacked, &new, &deployments)?;
-            let checked = async {
-                (staged.start, staged.removes) =
-                    self.check_switch(plan, version, &new, &deployments).await?;
-                if new.accept {
-                    staged.rehearsal =
-                        self.rehearse(&versions, version, &new, &deployments).await?;
+        let accepted = match action {
+            Action::Refuse(refusal) => return Err(refusal),
+            Action::Store | Action::Nothing => return Ok(staged),
+            Action::Withdraw => deploy::withdrawal(self.config.me()),
+            Action::Vote => {
+                let checked = self.check_vote(plan, version, &new, deployments, &mut staged).await;
+                if self.deployments().version == Some(version) {
+                    // The other operators were faster.
+                    return Ok(StagedVersion { is_running: true, ..staged });
                 }
-                Ok::<(), Refusal>(())
-            };
-            let checked = checked.await;
-            if self.deployments().version == Some(version) {
-                // The other operators were faster.
-                return Ok(StagedVersion { is_running: true, ..staged });
+                checked.and(Ok(version))?
             }
-            checked?;
-        }
-        if new.accept && (withdraws || proposes) {
+        };
+        if new.accept {
             let serial = own.map_or(0, |own| own.serial.saturating_add(1)).max(wall_clock().0);
-            let accepted = if withdraws { withdrawal } else { version };
             self.order_version(accepted, deployments.count.saturating_add(1), serial).await?;
         }
         Ok(staged)
+    }
+
+    /// Checks a switch, and rehearses it before a vote. Notes the findings in `staged`.
+    async fn check_vote(
+        &self,
+        plan: &ProgramPlan,
+        version: Digest,
+        new: &NewVersion,
+        deployments: &Deployments,
+        staged: &mut StagedVersion,
+    ) -> Result<(), Refusal> {
+        (staged.start, staged.removes) = self.check_switch(plan, version, new, deployments).await?;
+        if new.accept {
+            let versions = ProgramVersions::beside(&plan.home);
+            staged.rehearsal = self.rehearse(&versions, version, new, deployments).await?;
+        }
+        Ok(())
     }
 
     /// Makes sure that a switch to a stored version keeps the program's data.
@@ -306,10 +295,12 @@ impl Node {
         deployment: u64,
         serial: u64,
     ) -> Result<(), Refusal> {
-        let (replica, signature) = (self.config.me(), Signature([0; 64]));
+        let replica = self.config.me();
+        let signature = Signature([0; 64]);
         let acceptance =
             self.sign_acceptance(Acceptance { replica, deployment, version, serial, signature });
-        let (data, signed) = (self.config.data(), acceptance.clone());
+        let data = self.config.data();
+        let signed = acceptance.clone();
         let recorded = blocking(move || OwnAcceptance::record(&data, &signed)).await?;
         recorded.map_err(|error| Refusal::new(500, "program-files", error.to_string()))?;
         let response =

@@ -14,7 +14,7 @@ const FILE: &str = "accepted-version";
 pub(super) struct OwnAcceptance {
     pub(super) serial: u64,
     /// Its version, if the replicated state has the acceptance.
-    logged: Option<Digest>,
+    pub(super) logged: Option<Digest>,
 }
 
 impl OwnAcceptance {

@@ -6,7 +6,7 @@
 
 use super::{
     calls::{Calls, Versions, find_calls},
-    missing::follows_correct_member,
+    decision::follows_correct_member,
     waiting::{CATCH_UP_TIMEOUT, wait_until},
 };
 use crate::api::backend::{Node, blocking};
