@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_backup_shows_other_files_another_argument_and_a_later_version() {
-        let (home, app) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let home = tempfile::tempdir().unwrap();
+        let app = tempfile::tempdir().unwrap();
         let store = ProgramVersions::beside(&home.path().join("program"));
         let own = |line| hash(line, Some(app.path())).unwrap().version;
         assert!(matches!(with_backup(own("run"), "run", &store, &[]), Unclear(_)));
@@ -148,8 +149,10 @@ mod tests {
 
     #[test]
     fn a_gateway_shows_other_files_and_only_warns_of_another_command_line() {
-        let (first, app) = (hash("run", None).unwrap(), tempfile::tempdir().unwrap());
-        let (version, files) = (first.version.to_string(), first.files.to_string());
+        let first = hash("run", None).unwrap();
+        let app = tempfile::tempdir().unwrap();
+        let version = first.version.to_string();
+        let files = first.files.to_string();
         let status = serde_json::json!({
             "agree": [], "warnings": [], "first_version": version, "first_files": files,
         });
@@ -174,7 +177,8 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_part_that_differs() {
-        let (home, hash) = (tempfile::tempdir().unwrap(), "ab".repeat(32));
+        let home = tempfile::tempdir().unwrap();
+        let hash = "ab".repeat(32);
         let store = ProgramVersions::beside(&home.path().join("program"));
         store.add("run", None).unwrap();
         let rooted = Profile { root: Some(hash.clone()), ..Profile::default() }.join("run");

@@ -224,7 +224,8 @@ impl NodeStatus {
     /// Publishes the status that the replica reports.
     pub(crate) fn update(&self, replica: ReplicaStatus, lanes: Vec<LaneStatus>) {
         let mut latest = locked(&self.latest);
-        let (was_ready, works) = (latest.readiness.is_ready(), latest.works);
+        let was_ready = latest.readiness.is_ready();
+        let works = latest.works;
         latest.readiness.update(&replica, works, Instant::now());
         let ready = latest.readiness.is_ready();
         (latest.replica, latest.lanes) = (Some(replica), lanes);

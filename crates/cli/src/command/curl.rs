@@ -174,7 +174,8 @@ impl Curl {
             Ok(ReadAnswer::Ordered(answer)) => return self.show(&trusted, &answer, console),
             Err(unanswered) => unanswered,
         };
-        let (key, error) = (unanswered.key.clone(), client.main_error(unanswered));
+        let key = unanswered.key.clone();
+        let error = client.main_error(unanswered);
         let was_sent = !matches!(error, LayeredError::Send(SendError::Unsendable(_)));
         let mut failure = self.explain(url, &trusted, error, console).await;
         if failure.code == "policy-fork" {
@@ -416,7 +417,8 @@ impl Curl {
             None if body.is_some() => "POST".to_owned(),
             None => "GET".to_owned(),
         };
-        let (path, query) = (url.path.clone(), url.query.clone());
+        let path = url.path.clone();
+        let query = url.query.clone();
         let body = body.unwrap_or_default();
         Ok(self.wait.apply(Call { method, path, query, fields: headers, body }))
     }

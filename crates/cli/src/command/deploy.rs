@@ -170,7 +170,9 @@ impl Deploy {
                 sequencer::deploy(path, &config, request, console).await?;
                 return Ok(Exit::Done);
             }
-            let (mut changed, mut unchanged, mut missed) = (false, None, None);
+            let mut changed = false;
+            let mut unchanged = None;
+            let mut missed = None;
             let groups = self.target.all_groups().await?;
             let is_alone = groups.len() == 1;
             for target in groups {
@@ -395,7 +397,9 @@ async fn sequencers_of(replicas: &[Endpoint]) -> Vec<SequencerStatus> {
 async fn wait_for_rollout(reached: &[Endpoint], rollout: Rollout<'_>) -> Result<Progress, Failure> {
     let (Rollout { version, is_old }, began) = (rollout, Instant::now());
     loop {
-        let (mut lagging, mut any_unreachable, mut decided) = (None, false, 0);
+        let mut lagging = None;
+        let mut any_unreachable = false;
+        let mut decided = 0;
         for endpoint in reached {
             let status = match status::fetch(&Authorities::of_system(), endpoint).await {
                 Ok(status) => status,

@@ -91,24 +91,9 @@ fn explanations() -> Vec<Explanation> {
 
 /// Returns the known code with the smallest edit distance, if it is close.
 fn nearest(name: &str, all: &[Explanation]) -> Option<&'static str> {
-    let near = |explanation: &&Explanation| distance(name, explanation.name);
+    let near = |explanation: &&Explanation| strsim::levenshtein(name, explanation.name);
     let best = all.iter().min_by_key(near)?;
-    (distance(name, best.name) <= 3 || best.name.contains(name)).then_some(best.name)
-}
-
-/// Returns the Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = i;
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let substituted = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = substituted.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
+    (strsim::levenshtein(name, best.name) <= 3 || best.name.contains(name)).then_some(best.name)
 }
 
 fn wrap(text: &str, width: usize) -> String {
@@ -228,7 +213,6 @@ mod tests {
         let all = explanations();
         assert_eq!(nearest("not-in-lgo", &all), Some("not-in-log"));
         assert_eq!(nearest("zzzzzzzzzzzz", &all), None);
-        assert_eq!(distance("kitten", "sitting"), 3);
     }
 
     #[test]

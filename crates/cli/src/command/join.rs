@@ -97,7 +97,9 @@ impl Join {
         if config.is_removed() {
             return Err(Failure::failed("retired", "this sequencer was removed from the cluster"));
         }
-        let (me, epoch, exposed) = (config.me, config.policies.epoch(), config.is_exposed());
+        let me = config.me;
+        let epoch = config.policies.epoch();
+        let exposed = config.is_exposed();
         let json = json!({
             "sequencer": me, "epoch": epoch.0, "exposed": exposed,
             "config": member.config_path().to_string_lossy(),
@@ -132,7 +134,9 @@ impl Join {
         {
             console.warning(error.code(), &error.to_string());
         }
-        let (me, epoch, exposed) = (config.me(), config.policies().epoch(), config.is_exposed());
+        let me = config.me();
+        let epoch = config.policies().epoch();
+        let exposed = config.is_exposed();
         let json = json!({
             "replica": me.0, "epoch": epoch.0, "config": path.to_string_lossy(), "exposed": exposed,
             "learner": config.joining().is_some(),
@@ -173,8 +177,8 @@ impl Join {
     ) -> Result<(), ConfigError> {
         let check = || {
             let own = first_version::hash(command, member.first_files().as_deref())?;
-            let (authorities, endpoint) =
-                (self.policy.authorities(), parse_url(&self.url)?.endpoint);
+            let authorities = self.policy.authorities();
+            let endpoint = parse_url(&self.url)?.endpoint;
             let status = block_on(crate::status::fetch(&authorities, &endpoint))??;
             let rules = status.instance.and_then(|instance| instance.rules);
             first_version::with_gateway(own, rules).enforce(self.own.other_first_version, console)
@@ -213,8 +217,10 @@ impl Join {
             Failure::usage("policy-needed", "joining needs a trusted policy")
                 .hint("get it from a member, and pass it with --policy")
         })?;
-        let (mut chain, endpoint) = (policies::read(&given)?, parse_url(&self.url)?.endpoint);
-        let (started, mut reported) = (Instant::now(), None);
+        let mut chain = policies::read(&given)?;
+        let endpoint = parse_url(&self.url)?.endpoint;
+        let started = Instant::now();
+        let mut reported = None;
         loop {
             let obstacle = match block_on(self.fetch(&mut chain, &endpoint))? {
                 Ok(answers) => match join(&chain, &answers)? {

@@ -346,9 +346,11 @@ fn report(
     next: &str,
     console: &Console,
 ) -> Exit {
-    let (id, entry) = (recovery.id(), last.head.size - 1);
+    let id = recovery.id();
+    let entry = last.head.size - 1;
     let state = state.as_ref().map(|file| states.report(&file.state));
-    let (epoch, carried) = (recovery.newest_epoch().0, recovery.carried_over());
+    let epoch = recovery.newest_epoch().0;
+    let carried = recovery.carried_over();
     let json = json!({
         "recovery": id, "last_entry": entry, "time": last.record.time.0,
         "replica": replica.map(|id| id.0), "state": state,
@@ -427,7 +429,8 @@ mod tests {
         }
         let about =
             |folder: &Path| format!("no hash covers all of [\"ready\"] in {}", folder.display());
-        let (saved, about_later) = (Path::new("saved"), about(&store.folder(&later)));
+        let saved = Path::new("saved");
+        let about_later = about(&store.folder(&later));
         assert_eq!(unhashed_warnings(&store, first, None, versions), [about_later.as_str()]);
         assert_eq!(
             unhashed_warnings(&store, first, Some(saved), versions),

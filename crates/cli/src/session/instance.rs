@@ -240,10 +240,12 @@ mod tests {
     async fn an_instance_that_exits_restarts_only_if_the_policy_says_so() {
         for (restart, restarts) in [(Restart::NEVER, false), (RESTART, true)] {
             let folder = tempfile::tempdir().unwrap();
-            let (path, url) = (folder.path(), "postgres://r0:secret@127.0.0.1:1/shop");
+            let path = folder.path();
+            let url = "postgres://r0:secret@127.0.0.1:1/shop";
             // Without the common secret, every start fails before a process exists.
             let agreed = AgreedValues::at_genesis(path.to_owned(), 0);
-            let (spec, home) = (ProgramSpec::default(), path.join("home"));
+            let spec = ProgramSpec::default();
+            let home = path.join("home");
             let instance =
                 TierInstance::new(&spec, url, home, path, agreed, Blocked::default()).unwrap();
             let ((events, mut receiver), (_end, ended)) = (mpsc::channel(1), watch::channel(false));
@@ -255,11 +257,12 @@ mod tests {
 
     #[test]
     fn the_links_of_another_instance_close_nothing() {
-        let (keys, other) = (PathBuf::from("keys"), PathBuf::from("r1"));
+        let keys = PathBuf::from("keys");
+        let other = PathBuf::from("r1");
         let blocked =
             Blocked { keys: vec![keys.clone()], other_homes: vec![other.clone()], ports: vec![] };
-        let (url, agreed) =
-            ("postgres://r0:secret@127.0.0.1:1/shop", AgreedValues::at_genesis(keys.clone(), 0));
+        let url = "postgres://r0:secret@127.0.0.1:1/shop";
+        let agreed = AgreedValues::at_genesis(keys.clone(), 0);
         let plan = plan(&ProgramSpec::default(), url, "r0".into(), agreed, blocked).unwrap();
         assert!(plan.closed.contains(&keys) && plan.closed.contains(&other));
         assert_eq!(plan.secret_folders, SecretFolders { keys: vec![keys], data: vec![] });

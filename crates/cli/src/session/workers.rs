@@ -89,7 +89,8 @@ impl Workers {
         shutdown: watch::Receiver<bool>,
     ) {
         let id = self.plans.first().map_or(0, |it| it.0.number);
-        let (mut tasks, mut handles) = (JoinSet::new(), Vec::new());
+        let mut tasks = JoinSet::new();
+        let mut handles = Vec::new();
         let (changes, mut changed) = mpsc::unbounded_channel();
         for (number, (plan, name)) in self.plans.into_iter().enumerate() {
             let ((commands, received), changes) = (mpsc::channel(1), changes.clone());

@@ -133,7 +133,9 @@ pub(crate) fn drop_missing_mechanisms(
     for mechanism in &wanted {
         match mechanism.check_for(&spec.rules()) {
             Err(ref error @ ProgramError::Missing { ref reason, .. }) if is_default => {
-                let (name, loss, remedy) = (mechanism.name(), mechanism.loss(), mechanism.remedy());
+                let name = mechanism.name();
+                let loss = mechanism.loss();
+                let remedy = mechanism.remedy();
                 let message =
                     format!("running without `{name}`: {reason}. So {loss}. To get it, {remedy}");
                 console.warning(error.code(), &message);

@@ -196,7 +196,8 @@ impl Node {
         if let Some(refusal) = self.status.instance()?.readiness_refusal() {
             return Some(refusal);
         }
-        let (committee, divergent) = (self.config.committee(), self.status.recently_divergent());
+        let committee = self.config.committee();
+        let divergent = self.status.recently_divergent();
         let usable = committee.replicas().filter(|id| self.status.reachability.reaches(*id));
         let usable = Tally::of(committee, usable.filter(|id| !divergent.contains(id)));
         let needed = match (committee.site().one_correct(), committee.site_majority()) {
@@ -318,7 +319,8 @@ impl Node {
     }
 
     pub(super) fn status_for(&self, audience: Audience) -> Status {
-        let (config, latest) = (&self.config, self.status.latest());
+        let config = &self.config;
+        let latest = self.status.latest();
         let reason = self.not_ready_reason(&latest, audience);
         let (view, primary, height, lag) = match &latest.replica {
             None => (0, 0, 0, 0),
@@ -407,14 +409,16 @@ impl Node {
         reason = instance.fetch_report().or(reason);
         let known = instance.version().filter(|version| *version != UNKNOWN_FIRST);
         let version = known.map(|version| version.to_string());
-        let (state, difference) = (state.name().to_owned(), instance.difference());
+        let state = state.name().to_owned();
+        let difference = instance.difference();
         let sandbox = self.config.sandbox().ok().flatten();
         let changes = self.system_changes().and_then(|changes| changes.warning(names_paths));
         if let (Some(reason), Some(changes), Some(_)) = (&mut reason, &changes, &difference) {
             *reason += &format!("\nThe likely cause: {}", changes.reason);
         }
         let mut rules = self.readable_program().map(|plan| {
-            let (store, version) = (ProgramVersions::beside(&plan.home), instance.version());
+            let store = ProgramVersions::beside(&plan.home);
+            let version = instance.version();
             let mut rules = report::status(&store, version, audience);
             rules.checkpoint_entries =
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
@@ -450,7 +454,8 @@ impl Node {
     }
 
     fn log(&self) -> Option<LogStatus> {
-        let (kept_from, obstacle) = (self.published.pruned(), self.pruning.reason());
+        let kept_from = self.published.pruned();
+        let obstacle = self.pruning.reason();
         if kept_from == 0 && !self.config.file().log.has_limit() {
             return None;
         }
@@ -510,7 +515,8 @@ impl Node {
     }
 
     pub(super) async fn read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
-        let (proven, metrics) = (self.try_read(request, kind).await, &self.status.metrics);
+        let proven = self.try_read(request, kind).await;
+        let metrics = &self.status.metrics;
         if proven.is_some() { &metrics.reads_proven } else { &metrics.reads_ordered }.inc();
         proven.map(|it| self.faults.serve(it))
     }
@@ -662,7 +668,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 impl Node {
     pub(super) fn metrics_text(&self) -> String {
-        let (latest, committee) = (self.status.latest(), self.config.committee());
+        let latest = self.status.latest();
+        let committee = self.config.committee();
         let is_ready = self.not_ready_reason(&latest, Audience::Operators).is_none();
         let mut metrics = self.status.exposition(&self.links, is_ready);
         metrics.gauge("replicas", "Replicas in the cluster", committee.n());

@@ -91,7 +91,8 @@ impl RunningEpoch {
             if let Some((group, followed)) =
                 parts.ordering_group.as_ref().zip(parts.followed.as_ref())
             {
-                let (replies, status) = (parts.replies.clone(), parts.status.clone());
+                let replies = parts.replies.clone();
+                let status = parts.status.clone();
                 group.start(followed, &parts.inbox, move |refusal| {
                     replies.end(refusal);
                     let _ = status.epoch.replaced.set(());
@@ -117,7 +118,8 @@ impl RunningEpoch {
     ) -> Result<Self, RunError> {
         let Beginning { service, votes: (wal, recovered), previous } = beginning;
         let Lasting { keys, coverage, fatal, log, reader, .. } = lasting;
-        let (followed, trust) = (Followed::open(config)?, VoteTrust::of(config)?);
+        let followed = Followed::open(config)?;
+        let trust = VoteTrust::of(config)?;
         let mut membership = membership(config);
         membership.ordering = followed.as_ref().and_then(|it| it.ordering_policy());
         let mut replica = replica(config, &membership, keys, service, coverage.clone(), &trust)?;

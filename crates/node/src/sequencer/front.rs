@@ -111,7 +111,8 @@ impl Front {
     }
 
     async fn status_page(&self, audience: Audience) -> Result<SequencerPage, Refusal> {
-        let (origin, status) = (self.policy.origin_text(), self.status().await?);
+        let origin = self.policy.origin_text();
+        let status = self.status().await?;
         let epoch = self.policies().epoch().0;
         let mut report = report::status(&self.name, origin, epoch, self.replicas().n(), &status);
         if let Some((versions, instance)) = self.versions.as_ref().zip(report.instance.as_mut()) {

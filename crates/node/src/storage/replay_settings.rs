@@ -130,8 +130,11 @@ impl ReplaySettings {
                 format!("{reason}. {FILE} has the old values"),
             ))
         };
-        let (old, new, edit) = (self.url_chooser(), now.url_chooser(), self.edit_of_program(&now));
-        let (first, has_layer2) = (log.pruned_below(), !config.layer2().is_empty());
+        let old = self.url_chooser();
+        let new = now.url_chooser();
+        let edit = self.edit_of_program(&now);
+        let first = log.pruned_below();
+        let has_layer2 = !config.layer2().is_empty();
         for (index, item) in (first..).map(Index).zip(log.items(Index(first))?) {
             let exchange = item?.exchange;
             if let Some(edit) = &edit

@@ -266,14 +266,16 @@ mod tests {
             ("8a5b1111-22c1-4f2c-9f1a-0123456789ab", "8a5b1111-22c1-4f2c-9f1a-0123456789ac");
         assert_eq!(texts(uuids.0, uuids.1), Cause::Random);
         assert_eq!(texts("\"9f86d081884c\"", "\"60303ae22b99\""), Cause::Random);
-        let (a, b) = (json!(0.123_456_789_012_345), json!(0.987_654_321_012_345));
+        let a = json!(0.123_456_789_012_345);
+        let b = json!(0.987_654_321_012_345);
         assert_eq!(Cause::from_scalars(&a, &b, [0, 1]), Cause::Random);
         assert_eq!(texts("yes", "no"), Cause::Unknown);
     }
 
     #[test]
     fn rounding_locales_and_addresses_are_detected() {
-        let (a, b) = (json!(0.1 + 0.2), json!(0.3));
+        let a = json!(0.1 + 0.2);
+        let b = json!(0.3);
         assert_eq!(Cause::from_scalars(&a, &b, [0, 1]), Cause::Rounding);
         assert_eq!(texts("1,234.50", "1.234,50"), Cause::Locale);
         assert_eq!(texts("/tmp/x/first/f", "/tmp/x/second/f"), Cause::Surroundings);

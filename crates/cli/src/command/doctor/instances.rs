@@ -300,7 +300,8 @@ impl Launcher {
         let current_dir =
             std::env::current_dir().map_err(|error| Failure::file(Path::new("."), &error))?;
         // The working directory is a link to the current one, so relative paths still work.
-        let (working_dir, temp_dir) = (self.dir.join(name), self.dir.join(format!("{name}-tmp")));
+        let working_dir = self.dir.join(name);
+        let temp_dir = self.dir.join(format!("{name}-tmp"));
         let log = self.dir.join(format!("{name}.log"));
         let failed = |error: std::io::Error| Failure::file(&self.dir, &error);
         symlink(current_dir, &working_dir).map_err(failed)?;

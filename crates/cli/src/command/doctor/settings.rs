@@ -94,7 +94,8 @@ impl Settings {
     /// Adopts the ports, volumes and times that the program needs. Returns whether that may change
     /// a response.
     pub(super) fn fit(&mut self, seen: &Observations) -> bool {
-        let (start_timeout, warnings) = (self.start_timeout(), self.warnings().len());
+        let start_timeout = self.start_timeout();
+        let warnings = self.warnings().len();
         let Service::Managed(spec) = &mut self.service else { return false };
         for notice in self.notices.all() {
             if let Notice::OwnPort(port) = notice
@@ -110,7 +111,8 @@ impl Settings {
         if self.given_start_timeout.is_none() && seen.start * SLOWDOWN > start_timeout {
             spec.start_timeout_ms = Some(round_up_ms(seen.start * SLOWDOWN, 60));
         }
-        let (needed, mut was_cut_short) = (CALL_WAIT.min(seen.slowest_call * SLOWDOWN), false);
+        let needed = CALL_WAIT.min(seen.slowest_call * SLOWDOWN);
+        let mut was_cut_short = false;
         if !self.is_call_timeout_given && needed > self.rules.call_timeout {
             was_cut_short = seen.slowest_call >= self.rules.call_timeout;
             self.rules.call_timeout =

@@ -70,7 +70,8 @@ impl VerifyingUpstream {
         options: UpstreamOptions,
     ) -> Self {
         let UpstreamOptions { max_age_s, wait, read, prefers_aggregate } = options;
-        let (counters, promises) = (OnceLock::new(), Promises::default());
+        let counters = OnceLock::new();
+        let promises = Promises::default();
         Self(Arc::new(Inner {
             client,
             per_mebibyte,
@@ -242,7 +243,8 @@ impl Inner {
         id: &str,
         exchanges: &[Arc<Exchange>],
     ) -> Result<Option<String>, Refusal> {
-        let (mut is_pending, mut rejected) = (false, None);
+        let mut is_pending = false;
+        let mut rejected = None;
         let mut refusal = codes::GATEWAYS_UNREACHABLE.refusal("no sequencer responds");
         for endpoint in self.health.endpoints() {
             let Ok(page) = self.client.fetch(endpoint, &format!("receipt/{id}")).await else {
@@ -252,7 +254,8 @@ impl Inner {
                 200 => match self.check_final(endpoint, &page.body, exchanges).await {
                     Ok(text) => return Ok(Some(text)),
                     Err(error) => {
-                        let (gateway, code) = (endpoint.to_string(), error.code());
+                        let gateway = endpoint.to_string();
+                        let code = error.code();
                         tracing::warn!(gateway, code, id, "a final receipt did not verify");
                         rejected = Some(Refusal::new(502, code, format!("{endpoint}: {error}")));
                     }
@@ -303,7 +306,8 @@ impl Inner {
             } else {
                 self.health.record(endpoint, outcome, now);
             }
-            let (gateway, code) = (endpoint.to_string(), error.code());
+            let gateway = endpoint.to_string();
+            let code = error.code();
             if outcome == Outcome::Unverified {
                 tracing::warn!(gateway, code, %error, "a response did not verify");
             } else if code == NOT_LEADING {

@@ -9,6 +9,7 @@
 //! Those formats disagree on `A` alone and on `${A}`, so both are refused. They disagree on `$A`
 //! too, but passwords look like that, so it only gets a warning.
 
+use quorate_types::{TextError, plain_text};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The letters that follow a backslash between double quotes, with their meanings.
@@ -70,12 +71,10 @@ fn on_line(before: &[u8], reason: &str) -> String {
 }
 
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(on_line(b"", "the file is in UTF-16; save it as UTF-8"));
-    }
-    let text = str::from_utf8(bytes)
-        .map_err(|error| on_line(&bytes[..error.valid_up_to()], "it is not UTF-8"))?;
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let text = plain_text(bytes).map_err(|error| match error {
+        TextError::Encoding { at } => on_line(&bytes[..at], "it is not UTF-8"),
+        other => other.to_string(),
+    })?;
     match text.find(|next: char| next.is_ascii_control() && !['\n', '\t'].contains(&next)) {
         Some(at) => Err(on_line(&text.as_bytes()[..at], "it has a control character")),
         None => Ok(text),

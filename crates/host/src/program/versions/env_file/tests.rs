@@ -38,7 +38,7 @@ fn a_refusal_names_the_line_and_does_not_quote_it() {
         (b"A=\"s3cret\" more", "closing quote"),
         (b"A=${s3cret}", "not expanded"),
         (b"A=\"${s3cret}\"", "not expanded"),
-        (b"A=s3cret\0", "control"),
+        (b"A=s3cret\x07", "control"),
         (b"A=s3cret\xe9", "UTF-8"),
     ];
     for (line, cause) in lines {
@@ -46,7 +46,8 @@ fn a_refusal_names_the_line_and_does_not_quote_it() {
         assert!(reason.contains("line 3: ") && reason.contains(cause), "{reason}");
         assert!(!reason.contains("s3cret"), "{reason}");
     }
-    assert!(parse(b"\xff\xfeA\0=\0").unwrap_err().to_string().contains("UTF-16"));
+    assert_eq!(parse(b"\xff\xfeA\0=\0"), parse("A="));
+    assert!(parse(b"A\0=\0").unwrap_err().to_string().contains("UTF-16"));
     for (bytes, limit) in [(TEXT_BYTES_MAX, "KiB"), (FILE_BYTES_MAX, "MiB")] {
         assert!(parse(format!("A={}", "x".repeat(bytes))).unwrap_err().to_string().contains(limit));
     }
