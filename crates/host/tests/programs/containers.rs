@@ -72,7 +72,7 @@ pub(crate) fn the_end_of_process_1_lets_the_others_save_and_still_counts() {
         ("server 80 out & trap 'exit 0' TERM; wait", true),
         ("server 80 out & trap 'trap - TERM; kill $$' TERM; wait; sleep 600", true),
         ("server 81 out & exec server 80", true),
-        ("server 80 out & trap 'exit 3' TERM; wait", false),
+        ("server 80 out & trap ': >/data/own; exit 3' TERM; wait", false),
         ("server 80 out & trap 'kill -SEGV $$' TERM; wait; sleep 600", false),
     ] {
         let Some(image) = TestImage::new(script, &["server"]) else { return };

@@ -54,18 +54,23 @@ pub(crate) fn a_server_gets_one_signal_whether_or_not_its_wrapper_forwards_it() 
     assert!(has_saved(&site, "out"));
 }
 
+/// Only in an image does the tracer know that a wrapper holds no data.
 pub(crate) fn a_wrapper_that_exits_before_its_server_is_judged_by_that() {
-    let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
     for (trap, is_saved) in [
         ("kill $!; exit 1", true),
         ("kill $!; wait $!; exit 1", false),
         ("kill -9 $!; exit 1", false),
+        (": >/data/own; kill $!; exit 1", false),
     ] {
-        let site = Site::with_common_secret();
-        let script = format!("./server {{port}} out & trap '{trap}' TERM; echo ready; wait");
-        let result = checkpoint(plan_of(&site, &rules, &script));
-        assert_eq!([result.is_ok(), has_saved(&site, "out")], [is_saved; 2], "{trap}: {result:?}");
+        let script = format!("server 80 out & trap '{trap}' TERM; wait");
+        let Some(image) = TestImage::new(&script, &["server"]) else { return };
+        let result = checkpoint(image.plan());
+        let outcome = [result.is_ok(), has_saved(&image.site, "data/out")];
+        assert_eq!(outcome, [is_saved; 2], "{trap}: {result:?}");
     }
+    let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
+    let script = "./server {port} out & trap 'kill $!; exit 1' TERM; echo ready; wait";
+    assert!(checkpoint(plan_of(&Site::with_common_secret(), &rules, script)).is_err());
 }
 
 pub(crate) fn a_wrapper_that_ignores_the_stop_only_delays_it() {

@@ -17,8 +17,8 @@ const RUN_BYTES_MAX: usize = 4 << 10;
 pub struct FurtherImage {
     /// The host name that leads to it.
     pub name: String,
-    /// Its ID, in hex. In a request for a version, [`ProfileChange::NONE`] removes the image, and an
-    /// empty text keeps it.
+    /// Its ID, in hex. In a request for a version, [`ProfileChange::NONE`] removes the image,
+    /// and an empty text keeps it.
     pub id: String,
     /// The absolute paths of the folders that hold its state.
     pub volumes: BTreeSet<String>,
