@@ -3,7 +3,7 @@
 
 Four replicas with default settings run `programs/accounts.py`, which needs Flask in this
 interpreter. Clients log in, read and write without a pause. The measurement begins after ten
-checkpoints. The interval is far shorter than usual, so that those take about a minute.
+checkpoints. The interval is far shorter than usual, so that those take minutes.
 
 A replica rehearses while it has a thread named `rehearsal`. The processor time of a rehearsal is
 that of this thread and of its scratch instances, sampled from /proc. That misses their last 50 ms,
@@ -38,8 +38,8 @@ from state import executable, positive, print_ratio, print_row
 
 CLIENTS = 8
 SAMPLE_SECONDS = 0.05
-# Without a checkpoint for this long, the run fails.
-CHECKPOINT_SECONDS_MAX = 120
+# Without a checkpoint for this long, the run fails. The first may need three rehearsals.
+CHECKPOINT_SECONDS_MAX = 1200
 
 
 class Customer:

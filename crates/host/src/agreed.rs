@@ -14,12 +14,8 @@ use crate::LaterEpochs;
 use quorate_proof::sha256;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
-    fs::{
-        OpenOptions, {self},
-    },
-    io::{
-        Write as _, {self},
-    },
+    fs::{self, OpenOptions},
+    io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},

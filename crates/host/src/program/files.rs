@@ -38,9 +38,7 @@ use rustix::fs::{
     utimensat,
 };
 use std::{
-    fs::{
-        File, Metadata, Permissions, {self},
-    },
+    fs::{self, File, Metadata, Permissions},
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
     path::{Path, PathBuf},

@@ -19,10 +19,7 @@ pub(crate) use version_rules::VersionRules;
 
 use super::{
     Author, Mechanism, Notice, Profile, ProgramError, ProgramPlan,
-    files::{
-        file_times::FileTimes,
-        {self},
-    },
+    files::{self, file_times::FileTimes},
     messages::GuardMessage,
     port::{ExposedPorts, ProgramPorts},
     sandbox::{guard::ProcessRole, stop::Stopped},
@@ -31,9 +28,7 @@ use super::{
         image::{changes::Overlay, further::remove_others},
     },
 };
-use crate::agreed::{
-    AgreedValues, {self},
-};
+use crate::agreed::{self, AgreedValues};
 use further::{FurtherImages, is_listening};
 use part::{Part, PreparedPart, RunningPart};
 use quorate_client::Endpoint;

@@ -101,9 +101,7 @@ use quorate_types::{Digest, Index, Wire as _};
 use retire::lock_folder;
 use std::{
     collections::BTreeMap,
-    fs::{
-        File, {self},
-    },
+    fs::{self, File},
     io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},

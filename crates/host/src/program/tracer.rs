@@ -77,9 +77,7 @@ use library::Library;
 use listings::Listings;
 use network::{Network, PendingAddress, PostponedCall};
 use nix::{
-    sys::ptrace::{
-        Options, {self},
-    },
+    sys::ptrace::{self, Options},
     unistd::Pid,
 };
 use opened::OpenedFiles;
@@ -94,9 +92,7 @@ use rustix::{
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{
-        Write as _, {self},
-    },
+    io::{self, Write as _},
     os::{
         fd::{BorrowedFd, IntoRawFd as _},
         unix::process::ExitStatusExt as _,

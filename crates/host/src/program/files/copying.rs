@@ -10,12 +10,8 @@ use rustix::{
     io::Errno,
 };
 use std::{
-    fs::{
-        File, Metadata, {self},
-    },
-    io::{
-        Read, {self},
-    },
+    fs::{self, File, Metadata},
+    io::{self, Read},
     ops::Range,
     os::unix::fs::{FileExt as _, MetadataExt as _},
     path::Path,

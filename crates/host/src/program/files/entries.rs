@@ -10,12 +10,8 @@ use quorate_system::files::short;
 use quorate_types::Digest;
 use ring::digest::{Context, SHA256};
 use std::{
-    fs::{
-        File, {self},
-    },
-    io::{
-        BufRead as _, BufReader, Read as _, {self},
-    },
+    fs::{self, File},
+    io::{self, BufRead as _, BufReader, Read as _},
     os::unix::{
         ffi::OsStrExt as _,
         fs::{PermissionsExt as _, symlink},

@@ -8,9 +8,7 @@ use crate::program::edition::Behaviour;
 use quorate_system::files::short;
 use std::{
     ffi::OsStr,
-    fs::{
-        Metadata, {self},
-    },
+    fs::{self, Metadata},
     path::Path,
 };
 

@@ -3,9 +3,7 @@
 use super::{
     dumps::DumpRules,
     further::FurtherImage,
-    preamble::{
-        ProfileError, is_default, {self},
-    },
+    preamble::{self, ProfileError, is_default},
     profile::Profile,
 };
 use crate::{

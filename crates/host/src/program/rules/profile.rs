@@ -8,9 +8,7 @@ use super::{
     dumps::DumpRules,
     further::FurtherImage,
     mechanism::AGREED_PORT,
-    preamble::{
-        ProfileError, is_default, {self},
-    },
+    preamble::{self, ProfileError, is_default},
 };
 use crate::{
     BodyRule,

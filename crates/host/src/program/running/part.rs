@@ -6,9 +6,7 @@ use super::{
     timeline::{Timeline, with_timers},
 };
 use crate::{
-    agreed::{
-        AgreedError, NodeQuotes, PreparedCommand, {self},
-    },
+    agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
     program::{
         Author, DumpRules, DumpScript, FilesError, Mechanism, Profile, ProgramError, ProgramPlan,
         clock_file::ClockFile,
@@ -20,11 +18,10 @@ use crate::{
         preload,
         rules::mechanism::AGREED_PORT,
         sandbox::{
-            Sandbox,
+            self, Sandbox,
             guard::{GuardedJob, ProcessRole},
             launch,
             stop::Stopped,
-            {self},
         },
         states::folder,
         timer_file::TimerFile,
@@ -33,9 +30,7 @@ use crate::{
             image::{
                 ImageStart, OutsideWrites,
                 changes::Overlay,
-                further::{
-                    FurtherStart, {self},
-                },
+                further::{self, FurtherStart},
             },
         },
     },

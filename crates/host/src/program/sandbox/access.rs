@@ -17,12 +17,8 @@ use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ffi::OsString,
-    fs::{
-        File, {self},
-    },
-    io::{
-        Read as _, {self},
-    },
+    fs::{self, File},
+    io::{self, Read as _},
     path::{Component, Path, PathBuf},
 };
 

@@ -17,17 +17,13 @@ use super::{
     old_stop::OldStop,
     seal,
     stop::Stopped,
-    supervisor::{
-        Ended, StopRules, supervise, {self},
-    },
+    supervisor::{self, Ended, StopRules, supervise},
 };
 use crate::program::{
     clock_file::TimeFiles, edition::Behaviour, image_parts::ImageCommand, messages::TracedProgram,
     notices::print_line, preload, tracer,
 };
-use nix::sys::personality::{
-    Persona, {self},
-};
+use nix::sys::personality::{self, Persona};
 use rustix::{
     fs::{FlockOperation, Mode, flock},
     process::{Signal, kill_current_process_group, setpgid, setsid, umask},
@@ -36,9 +32,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     convert::Infallible,
     fs::File,
-    io::{
-        Write as _, {self},
-    },
+    io::{self, Write as _},
     os::unix::process::CommandExt as _,
     path::PathBuf,
     process::{Command, Stdio, exit},

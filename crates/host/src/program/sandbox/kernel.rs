@@ -6,9 +6,7 @@
 use super::{
     super::tracer,
     access::AccessList,
-    filter::{
-        Fallbacks, UserCalls, {self},
-    },
+    filter::{self, Fallbacks, UserCalls},
     guard::{ProcessRole, fix_addresses},
     mounts, overlay, seal,
     supervisor::wait_for_tracer,

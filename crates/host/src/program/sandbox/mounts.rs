@@ -24,12 +24,8 @@ use rustix::{
 use std::{
     env,
     ffi::{CStr, OsString},
-    fs::{
-        File, Permissions, {self},
-    },
-    io::{
-        ErrorKind, {self},
-    },
+    fs::{self, File, Permissions},
+    io::{self, ErrorKind},
     os::unix::{
         ffi::OsStringExt as _,
         fs::{MetadataExt as _, PermissionsExt as _, symlink},

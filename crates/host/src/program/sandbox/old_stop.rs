@@ -10,9 +10,7 @@ use super::{
 };
 use crate::program::{
     descendants::{children, descendants, group_of, has_ended, name_of},
-    exits::{
-        signal_of, {self},
-    },
+    exits::{self, signal_of},
     notices::print_line,
     parent_of,
     process_status::{ProcessStatus, SignalSet},

@@ -7,9 +7,7 @@
 
 use super::{
     AccessList,
-    mounts::{
-        NEW, OLD, below, bind, context, mount_tmpfs, {self},
-    },
+    mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
 };
 use crate::program::{
     files,
@@ -22,12 +20,8 @@ use rustix::{
     thread::CapabilitySet,
 };
 use std::{
-    fs::{
-        File, Permissions, {self},
-    },
-    io::{
-        Write as _, {self},
-    },
+    fs::{self, File, Permissions},
+    io::{self, Write as _},
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::Command,

@@ -26,12 +26,8 @@ use std::{
     collections::BTreeSet,
     convert::Infallible,
     ffi::OsStr,
-    fs::{
-        File, {self},
-    },
-    io::{
-        Write as _, {self},
-    },
+    fs::{self, File},
+    io::{self, Write as _},
     net::{Ipv4Addr, SocketAddr},
     os::{
         fd::AsFd as _,

@@ -22,9 +22,7 @@ use rustix::{
     process::{Pid, WaitOptions, wait},
 };
 use std::{
-    io::{
-        Write as _, stdin, {self},
-    },
+    io::{self, Write as _, stdin},
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
     process::{Child, Command, ExitStatus},
     time::Duration,

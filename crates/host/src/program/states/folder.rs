@@ -18,9 +18,7 @@ use super::{
 };
 use crate::program::{
     edition::Behaviour,
-    files::{
-        ROOTS, has_pid_name, is_local_name, is_pid_file, is_same, {self},
-    },
+    files::{self, ROOTS, has_pid_name, is_local_name, is_pid_file, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;
@@ -29,9 +27,7 @@ use quorate_types::Digest;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
-    fs::{
-        Metadata, {self},
-    },
+    fs::{self, Metadata},
     io,
     os::unix::{
         ffi::OsStrExt as _,

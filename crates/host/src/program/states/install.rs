@@ -4,16 +4,12 @@
 //! version's files are added, but they never replace a file that the program wrote.
 
 use super::{
-    folder::{
-        FolderIndex, normalise, {self},
-    },
+    folder::{self, FolderIndex, normalise},
     retire::lock_folder,
 };
 use crate::program::{
     FilesError, Profile, ProgramPlan,
-    files::{
-        copy_all, copy_entry, is_same, list_files, {self},
-    },
+    files::{self, copy_all, copy_entry, is_same, list_files},
     plan::InheritedFiles,
     versions::linked,
 };

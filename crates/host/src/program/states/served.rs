@@ -14,9 +14,7 @@
 use super::bug::{StateBug, seeded};
 use crate::program::{
     FilesError,
-    files::{
-        ROOTS, sync_all, {self},
-    },
+    files::{self, ROOTS, sync_all},
     states::KeptStates,
 };
 use quorate_system::files::{make_folder, rename, sync_parent, write};

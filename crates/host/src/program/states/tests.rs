@@ -1,9 +1,7 @@
 use super::*;
 use crate::program::{
     Profile, ProgramPlan,
-    files::{
-        PYTHON_CACHE, copy_all, list_files, {self},
-    },
+    files::{self, PYTHON_CACHE, copy_all, list_files},
     store_folder::UNFINISHED_PREFIX,
 };
 use quorate_types::UnixMillis;

@@ -14,9 +14,7 @@ use super::{
     Action, AfterCall, SystemCall, Thread, TracedProgram,
     clock::timespec,
     identities::{Identities, Identity, short_hash},
-    library::{
-        Library, {self},
-    },
+    library::{self, Library},
 };
 use crate::program::{edition::Behaviour, files::file_times::is_set_time, owners::ImageOwners};
 use lookup::{outside, plain_metadata, resolve};

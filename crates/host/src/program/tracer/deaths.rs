@@ -17,9 +17,7 @@
 
 use super::{
     Action, AfterCall, SystemCall, Thread,
-    kills::{
-        Target, {self},
-    },
+    kills::{self, Target},
 };
 use crate::program::{
     descendants::{ids_in, process_tree, stat_word},

@@ -10,9 +10,7 @@ use crate::program::{clock_file, edition::Behaviour};
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use std::{
     collections::BTreeMap,
-    fs::{
-        File, {self},
-    },
+    fs::{self, File},
     io,
     os::{fd::OwnedFd, unix::fs::MetadataExt as _},
 };

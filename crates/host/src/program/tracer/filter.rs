@@ -3,9 +3,7 @@
 use super::{
     TracedProgram,
     clock::{WALL_CLOCKS, logged::MONOTONIC_CLOCKS},
-    devices::{
-        RANDOM, UUID, {self},
-    },
+    devices::{self, RANDOM, UUID},
     kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
     privileges::{ATTRIBUTE_CALLS, TOUCHING_CALLS},

@@ -4,9 +4,7 @@
 use super::{Thread, identities::short_hash};
 use crate::program::edition::Behaviour;
 use quorate_types::Digest;
-use ring::hmac::{
-    HMAC_SHA256, Key, {self},
-};
+use ring::hmac::{self, HMAC_SHA256, Key};
 use std::{collections::BTreeMap, fs};
 
 const LABEL: &[u8] = b"quorate-trace/1";

@@ -20,9 +20,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     fs::File,
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
     path::{Path, PathBuf},
 };
 

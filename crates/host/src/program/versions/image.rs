@@ -34,8 +34,7 @@ pub(crate) use outside::OutsideWrites;
 
 use super::{ProgramVersions, root::Layout};
 use crate::program::{
-    FilesError, Image, ImageConfig, ImageRules, Profile,
-    files::{self},
+    FilesError, Image, ImageConfig, ImageRules, Profile, files,
     image_parts::{ImageCommand, ImageFolders, Volume},
     rules::user::ImageUser,
 };

@@ -7,9 +7,7 @@
 
 use crate::program::{
     FilesError,
-    files::{
-        copy_entry, hash_entry, list_files, {self},
-    },
+    files::{self, copy_entry, hash_entry, list_files},
 };
 use quorate_proof::sha256;
 use quorate_types::Digest;

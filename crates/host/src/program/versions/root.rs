@@ -46,9 +46,7 @@ use quorate_types::Digest;
 use std::{
     env,
     fs::File,
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
     path::{Path, PathBuf},
     sync::Arc,
 };

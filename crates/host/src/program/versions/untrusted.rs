@@ -5,9 +5,7 @@ use super::{
     ProgramVersions, READY_FILE,
     backup::{check_hash, copy_own_parts},
     commands::link_commands,
-    linked::{
-        LinkedFiles, {self},
-    },
+    linked::{self, LinkedFiles},
 };
 use crate::program::{
     FilesError, Profile,

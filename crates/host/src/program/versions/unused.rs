@@ -18,9 +18,7 @@ use quorate_system::files::{ignore_not_found, make_folder, rename, write};
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{
-        File, {self},
-    },
+    fs::{self, File},
     io,
     path::{Path, PathBuf},
 };

@@ -9,9 +9,7 @@ use super::{
 };
 use crate::program::{
     ImageRules, ProgramPlan,
-    files::{
-        ROOTS, {self},
-    },
+    files::{self, ROOTS},
     image_parts::FURTHER_FOLDER,
     rules::mechanism::AGREED_HOME,
 };

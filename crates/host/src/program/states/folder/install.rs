@@ -6,9 +6,7 @@ use super::{
 };
 use crate::program::{
     edition::Behaviour,
-    files::{
-        Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local, {self},
-    },
+    files::{self, Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local},
     states::stamps::{ContentIds, HashCache, Stamp},
 };
 use quorate_replica::checkpoints::FileTime;
@@ -16,9 +14,7 @@ use quorate_system::files::short;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use std::{
     collections::BTreeMap,
-    fs::{
-        Metadata, Permissions, {self},
-    },
+    fs::{self, Metadata, Permissions},
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},

@@ -7,17 +7,13 @@
 use super::{Listing, Name, list_roots};
 use crate::program::{
     edition::Behaviour,
-    files::{
-        Holes, copy_entry_with, mirror, {self},
-    },
+    files::{self, Holes, copy_entry_with, mirror},
     states::stamps::{ContentIds, Stamp},
 };
 use quorate_system::files::short;
 use rustix::fs::{SeekFrom, flistxattr, seek};
 use std::{
-    fs::{
-        File, Metadata, {self},
-    },
+    fs::{self, File, Metadata},
     io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},

@@ -9,9 +9,7 @@ use super::{
 };
 use crate::program::{
     FilesError, Profile,
-    files::{
-        Holes, copy_entry_with, {self},
-    },
+    files::{self, Holes, copy_entry_with},
     image_parts::Volume,
 };
 use quorate_system::files::{ignore_not_found, short};
@@ -19,9 +17,7 @@ use quorate_types::{Digest, UnixMillis};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
-    fs::{
-        Metadata, {self},
-    },
+    fs::{self, Metadata},
     io,
     os::unix::fs::{FileTypeExt as _, MetadataExt as _},
     path::{Path, PathBuf},

@@ -17,9 +17,7 @@ use crate::program::{
 use quorate_types::Digest;
 use std::{
     collections::BTreeMap,
-    fs::{
-        File, Permissions, {self},
-    },
+    fs::{self, File, Permissions},
     io,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},

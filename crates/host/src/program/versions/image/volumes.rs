@@ -7,18 +7,15 @@
 use crate::program::{
     FilesError, ImageRules,
     files::{
-        copy_entry,
+        self, copy_entry,
         lookup::{Found, Lookup},
-        {self},
     },
     image_parts::Volume,
     rules::volumes::is_reserved,
 };
 use std::{
     collections::BTreeSet,
-    fs::{
-        Permissions, {self},
-    },
+    fs::{self, Permissions},
     io,
     os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},

@@ -12,9 +12,7 @@ use crate::program::{
     Profile,
     files::list_entries,
     versions::{
-        linked::{
-            LinkedFiles, {self},
-        },
+        linked::{self, LinkedFiles},
         untrusted,
     },
 };
@@ -25,12 +23,8 @@ use quorate_types::Digest;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fs::{
-        File, Permissions, {self},
-    },
-    io::{
-        Read, {self},
-    },
+    fs::{self, File, Permissions},
+    io::{self, Read},
     os::unix::{
         ffi::{OsStrExt as _, OsStringExt as _},
         fs::{PermissionsExt as _, symlink},

@@ -6,9 +6,7 @@ use crate::program::{
 };
 use std::{
     cell::Cell,
-    io::{
-        Read, Seek, SeekFrom, {self},
-    },
+    io::{self, Read, Seek, SeekFrom},
     path::{Component, Path, PathBuf},
 };
 use tar::EntryType;

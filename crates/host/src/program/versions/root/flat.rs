@@ -13,9 +13,7 @@ use object::elf::{ELFMAG, EM_386, EM_AARCH64, EM_ARM, EM_X86_64, Machine};
 use std::{
     env::consts::ARCH,
     fs::File,
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
     path::Path,
 };
 

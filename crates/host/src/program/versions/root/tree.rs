@@ -17,12 +17,8 @@ use crate::program::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{
-        File, Permissions, {self},
-    },
-    io::{
-        Read as _, Seek as _, SeekFrom, {self},
-    },
+    fs::{self, File, Permissions},
+    io::{self, Read as _, Seek as _, SeekFrom},
     ops::Bound,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},

@@ -2,9 +2,7 @@
 
 use crate::program::{
     Profile, ProgramPlan,
-    files::{
-        ROOTS, {self},
-    },
+    files::{self, ROOTS},
     states::{
         KEPT_PREFIX, KeptStates, NextState, PackedState,
         kept_layer::KeptLayer,
