@@ -369,7 +369,7 @@ impl<D: Disk> Restorer<D> {
             self.tracker.discard_state();
             self.metrics.publish_state(InstanceState::Restoring { next: self.tracker.next() });
             program.schedule.commit_called_dump(&self.history).await?;
-            program.switch(self.caller.layer2.as_ref()).await?;
+            program.switch(&self.history, self.caller.layer2.as_ref()).await?;
         }
     }
 

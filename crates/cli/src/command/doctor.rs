@@ -142,6 +142,13 @@ impl Determinism {
         if let Some(recording) = &replay.recording {
             settings.rules = record::at_host(&settings.rules, recording.host.clone());
             settings.add_mechanisms(&recording.runtimes);
+            // Its tokens follow from the seeds of that edition.
+            let edition = recording.edition.unwrap_or(replay::UNNAMED_EDITION);
+            if let Service::Managed(spec) = &mut settings.service
+                && spec.rules().edition > edition
+            {
+                spec.edition.get_or_insert(edition);
+            }
         }
         let search = Search {
             replay: &replay,

@@ -438,9 +438,12 @@ impl ServiceInstance {
         let mut forwarded = Vec::from_iter(url.as_ref().map(PublicUrl::forwarded));
         if self.version.behaviour.has_distant_clients {
             forwarded.insert(0, format!("for={DISTANT_CLIENT}"));
-            builder = builder
-                .header("x-forwarded-for", DISTANT_CLIENT)
-                .header("x-real-ip", DISTANT_CLIENT);
+            // A chain may cover one of these, so that a front end can pass the true address.
+            for name in ["x-forwarded-for", "x-real-ip"] {
+                if !fields.iter().any(|(sent, _value)| sent == name) {
+                    builder = builder.header(name, DISTANT_CLIENT);
+                }
+            }
         }
         if !forwarded.is_empty() {
             builder = builder.header(header::FORWARDED, forwarded.join(";"));

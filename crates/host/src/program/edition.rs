@@ -173,7 +173,7 @@ table! {
     /// Whether proxy headers give every client an address that is neither local nor private.
     has_distant_clients: Edition(5),
     /// Whether a volume that it adds gets the files that the version before it had written there.
-    adopts_files: Images(5),
+    adopts_files: Edition(5),
 }
 
 impl Behaviour {

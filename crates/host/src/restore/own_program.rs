@@ -233,7 +233,11 @@ impl OwnProgram {
     }
 
     /// Stops the program, and keeps its files and the layer at the switch that is due.
-    pub(crate) async fn switch(&mut self, layer2: Option<&Unbatcher>) -> Result<(), StateLoss> {
+    pub(crate) async fn switch<D: Disk>(
+        &mut self,
+        history: &CallHistory<D>,
+        layer2: Option<&Unbatcher>,
+    ) -> Result<(), StateLoss> {
         let before = self.schedule.version();
         // The layer's last entries may have needed no call, so nothing else shows such an exit.
         if let Some(exit) = self.process.try_wait()
@@ -247,7 +251,7 @@ impl OwnProgram {
         self.schedule.stop_for_switch(&mut self.process, &self.metrics.disk).await?;
         self.has_exited_unused = false;
         if self.was_called && !self.has_layer2 {
-            self.wait_for_next_version().await?;
+            self.wait_for_next_version(history).await?;
         }
         self.schedule.switch(self.was_called, layer2).await?;
         let next = self.schedule.scanned().0;
@@ -260,8 +264,12 @@ impl OwnProgram {
     }
 
     /// Waits for a missing version that the state depends on, or else for the others' state.
-    async fn wait_for_next_version(&self) -> Result<(), StateLoss> {
-        while let Some(version) = self.schedule.awaited_version().await? {
+    async fn wait_for_next_version<D: Disk>(
+        &self,
+        history: &CallHistory<D>,
+    ) -> Result<(), StateLoss> {
+        let mut search = (self.schedule.scanned(), Vec::new());
+        while let Some(version) = self.schedule.awaited_version(history, &mut search).await? {
             let loss = StateLoss::MissingVersion(version);
             if self.metrics.missing_version() != Some(version) {
                 warn!(reason = %loss, code = loss.code(), "the switch waits for its version");

@@ -34,6 +34,8 @@ pub struct ReplayProgram {
     sources: [Option<ProgramVersions>; 2],
     /// Why the audited folder could not supply the newest version.
     refusal: Option<String>,
+    /// A missing version, whose new volumes the state may lack.
+    skipped: Option<Digest>,
 }
 
 fn problem(error: FilesError) -> InstanceProblem {
@@ -68,6 +70,7 @@ impl ReplayProgram {
             deployed: None,
             sources: [None, None],
             refusal: None,
+            skipped: None,
         }
     }
 
@@ -135,6 +138,7 @@ impl ReplayProgram {
             process.stop().await;
         }
         self.states.install_open(state).map_err(problem)?;
+        self.skipped = None;
         if let Some(last) = self.states.last_switch() {
             self.deploy(last.running)?;
         }
@@ -159,8 +163,8 @@ impl ReplayProgram {
 
     /// Names the version that would run now, with the reason, if it is missing.
     pub fn missing_version(&self) -> Option<String> {
-        let version = self.start.version;
-        if self.states.versions().is_complete(&version) {
+        let version = self.skipped.unwrap_or(self.start.version);
+        if self.skipped.is_none() && self.states.versions().is_complete(&version) {
             return None;
         }
         let reason = self.refusal.as_ref().map(|reason| format!(" ({reason})"));
@@ -251,6 +255,13 @@ impl ReplayProgram {
         }
         let asks_dump = asks_dump && self.states.has_scripts(&version);
         let version = self.deployed.take().unwrap_or(version);
+        let versions = self.states.versions();
+        let may_adopt = was_called && position.is_none();
+        if may_adopt && versions.lacks_next(&self.start.version, &version).map_err(problem)? {
+            self.skipped = Some(version);
+        } else if versions.precedes_adoption(&version) {
+            self.skipped = None;
+        }
         let layer = position.map(KeptLayer::at);
         let state = NextState { next, time, version, layer, asks_dump };
         self.states.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;

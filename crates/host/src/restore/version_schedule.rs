@@ -405,14 +405,31 @@ impl VersionSchedule {
     }
 
     /// Returns the missing version without which the switch that is due cannot keep its state.
-    pub(crate) async fn awaited_version(&self) -> Result<Option<Digest>, StateLoss> {
+    /// The pair has how far the log was searched, and the versions that it decides on up to there.
+    pub(crate) async fn awaited_version<D: Disk>(
+        &self,
+        history: &CallHistory<D>,
+        (searched, later): &mut (Index, Vec<Digest>),
+    ) -> Result<Option<Digest>, StateLoss> {
         let Some((due, start)) = self.due.as_ref().zip(self.start.clone()) else { return Ok(None) };
         let version = due.version;
         let next = self.scanned;
         let states = self.states.clone();
-        let is_awaited =
-            run_blocking(move || states.awaits_version(&start, next, &version)).await?;
-        Ok(is_awaited.then_some(version))
+        if !run_blocking(move || states.awaits_version(&start, next, &version)).await? {
+            return Ok(None);
+        }
+        // Editions never fall. So an older chain may lack a version that has executed nothing.
+        while *searched < history.end() {
+            let exchange = history.item(*searched)?.exchange;
+            let chain = history.rules.version;
+            if exchange.as_ref().is_some_and(|exchange| was_called(chain, exchange)) {
+                break;
+            }
+            later.extend(exchange.and_then(|exchange| deploy::decided(chain, &exchange)));
+            *searched = searched.next();
+        }
+        let is_older = later.iter().any(|later| self.states.versions().precedes_adoption(later));
+        Ok((!is_older).then_some(version))
     }
 
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the

@@ -160,6 +160,7 @@ impl Launcher {
         &self,
         host: String,
         runtimes: BTreeSet<Mechanism>,
+        edition: Option<u8>,
     ) -> Result<Recording, Failure> {
         let ProgramSecret { secret, hash_seed } = read_program_secret(&self.agreed.keys_dir)
             .map_err(|error| Failure::failed(error.code(), error))?;
@@ -169,6 +170,7 @@ impl Launcher {
             secret: Digest(secret).to_string(),
             hash_seed,
             runtimes,
+            edition,
         })
     }
 

@@ -51,8 +51,9 @@ pub(super) async fn record(
         started = start(&launcher, &mut settings, adds_runtimes) => started?,
         () = &mut stop => return Err(Failure::failed("stopped", "stopped before the recording")),
     };
-    let (failed, header) =
-        (|error| Failure::file(path, &error), launcher.recording(address.to_string(), runtimes)?);
+    let failed = |error| Failure::file(path, &error);
+    let edition = settings.spec().map(|spec| spec.rules().edition);
+    let header = launcher.recording(address.to_string(), runtimes, edition)?;
     // The requests may hold passwords.
     let mut file =
         File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;

@@ -88,7 +88,11 @@ pub(super) struct Recording {
     /// The mechanisms that the doctor added for the program's runtimes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) runtimes: BTreeSet<Mechanism>,
+    /// The program's edition. A recording of 0.8.0 names none, and has [`UNNAMED_EDITION`].
+    pub(super) edition: Option<u8>,
 }
+
+pub(super) const UNNAMED_EDITION: u8 = 4;
 
 /// The requests of one check.
 #[derive(Default)]

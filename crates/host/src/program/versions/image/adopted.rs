@@ -34,33 +34,47 @@ pub(crate) struct AdoptedFolder {
 }
 
 impl ProgramVersions {
-    /// Whether the state that `running` leaves depends on the version `next`, which is missing.
+    /// Whether the state that `running` leaves may depend on the version `next`, which is missing,
+    /// damaged or of a later release.
     pub(crate) fn lacks_next(&self, running: &Digest, next: &Digest) -> Result<bool, FilesError> {
-        let has_image = self.rules_of(running).is_some_and(|rules| rules.image.is_some());
-        Ok(has_image && !self.derive(next)?)
+        if running == next || self.rules_of(running).is_none_or(|rules| rules.image.is_none()) {
+            return Ok(false);
+        }
+        if !self.derive(next)? || self.set_damaged_version_aside(next)? {
+            return Ok(true);
+        }
+        Ok(Profile::split(&self.read_line(next)?).is_err())
+    }
+
+    /// Whether a version is stored, and shows that none before it has adopted files.
+    pub(crate) fn precedes_adoption(&self, version: &Digest) -> bool {
+        let is_older = |line: String| {
+            Profile::split(&line).is_ok_and(|(rules, _line)| !rules.behaviour().adopts_files)
+        };
+        self.read_line(version).is_ok_and(is_older)
+    }
+
+    fn read_line(&self, version: &Digest) -> Result<String, FilesError> {
+        let file = self.folder(version).join("line");
+        fs::read_to_string(&file).map_err(FilesError::at(&file))
     }
 
     /// Adds such volumes to the program's `work` in `home`, if the version `next` adopts files.
+    /// A missing one adopts nothing, so callers ask [`Self::lacks_next`] first.
     pub(in crate::program) fn adopt_files(
         &self,
         home: &Path,
         [running, next]: [&Digest; 2],
         time: UnixMillis,
     ) -> Result<Vec<AdoptedFolder>, FilesError> {
-        if running == next {
+        if running == next || !self.contains(next) {
             return Ok(Vec::new());
         }
-        if self.lacks_next(running, next)? {
-            let reason = "the next version is missing, and may add a volume to the state";
-            return Err(FilesError::at(&self.folder(next))(io::Error::other(reason)));
-        }
-        let next = self.rules_of(next).unwrap_or_default();
+        let next = Profile::of(&self.read_line(next)?);
         if !next.behaviour().adopts_files {
             return Ok(Vec::new());
         }
-        let line = self.folder(running).join("line");
-        let inputs =
-            self.prepare_inputs(&fs::read_to_string(&line).map_err(FilesError::at(&line))?)?;
+        let inputs = self.prepare_inputs(&self.read_line(running)?)?;
         let own = inputs.image.map(|image| (String::new(), image));
         let further = inputs.further.into_iter().map(|start| (start.name, start.image));
         let time = UNIX_EPOCH + Duration::from_millis(time.0);
@@ -125,14 +139,8 @@ impl<'a> Adoption<'a> {
 
     /// Returns `false` if the program has written nothing there, or the state has other files.
     fn adopt(&self, volume: &Volume) -> io::Result<bool> {
-        let mut folder = View::root(&self.changes, &self.image.root);
-        for name in &volume.target {
-            match folder.find(name)? {
-                Some(Entry { view: Some(view), is_changed: true, .. }) => folder = view,
-                _ => return Ok(false),
-            }
-        }
-        if !self.has_changes(&folder, &volume.target)? {
+        let entries = self.list(&volume.target)?;
+        if !entries.iter().any(|(_name, entry)| entry.is_written()) {
             return Ok(false);
         }
         let name = self.own.join(&volume.name);
@@ -142,71 +150,76 @@ impl<'a> Adoption<'a> {
             None => false,
         };
         if is_vacant {
-            self.copy(folder, &volume.target, &self.work.join(name))?;
+            self.copy(&entries, &self.work.join(name))?;
         }
         Ok(is_vacant)
     }
 
-    /// The sandbox creates the folders that lead to volumes, so those are no change.
-    fn has_changes(&self, folder: &View, path: &Path) -> io::Result<bool> {
-        let volumes = &self.image.folders.volumes;
-        for name in names_in(folder.changes.as_deref())? {
-            let path = path.join(&name);
-            let leads_to_volume = volumes.iter().any(|volume| volume.target.starts_with(&path));
-            let inner = folder.find(&name)?.and_then(|entry| entry.view);
-            match inner {
-                Some(inner) if leads_to_volume && !self.has_changes(&inner, &path)? => {}
-                _ => return Ok(true),
+    /// Lists the folder at `target` with all below it, if the overlay has it. A folder precedes its
+    /// entries. Volumes are left out, and so is what no state has.
+    fn list(&self, target: &Path) -> io::Result<Vec<(PathBuf, Entry)>> {
+        let mut top = Entry::root(&self.changes, &self.image.root)?;
+        for name in target {
+            match top.find(name)?.filter(|entry| entry.is_changed && entry.about.is_dir()) {
+                Some(folder) => top = folder,
+                None => return Ok(Vec::new()),
             }
         }
-        Ok(false)
+        let volumes = &self.image.folders.volumes;
+        let mut entries = Vec::new();
+        let mut pending = vec![(PathBuf::new(), top)];
+        while let Some((path, entry)) = pending.pop() {
+            for name in entry.names()? {
+                let path = path.join(&name);
+                let is_volume = volumes.iter().any(|volume| volume.target == target.join(&path));
+                let inner = entry.find(&name)?.filter(|inner| !is_volume && !inner.is_local());
+                pending.extend(inner.map(|inner| (path, inner)));
+            }
+            entries.push((path, entry));
+        }
+        Ok(entries)
     }
 
-    /// Copies what the program saw in the folder at `path`, apart from its volumes.
-    fn copy(&self, folder: View, path: &Path, to: &Path) -> io::Result<()> {
+    /// Copies these into a folder that holds at most the way to other volumes.
+    fn copy(&self, entries: &[(PathBuf, Entry)], folder: &Path) -> io::Result<()> {
         let mut copies = BTreeMap::<u64, PathBuf>::new();
-        let mut folders = Vec::new();
-        let mut pending = vec![(folder, path.to_owned(), to.to_owned())];
-        while let Some((folder, path, to)) = pending.pop() {
-            for name in folder.names()? {
-                let path = path.join(&name);
-                let to = to.join(&name);
-                let is_volume = self.image.folders.volumes.iter().any(|it| it.target == path);
-                let Some(entry) = folder.find(&name)?.filter(|_entry| !is_volume) else { continue };
-                let exists = short(&to)?.symlink_metadata().ok().map(|found| found.is_dir());
-                match (entry.view, exists) {
-                    (Some(inner), Some(true)) => pending.push((inner, path, to)),
-                    (Some(inner), None) => {
-                        fs::create_dir(short(&to)?)?;
-                        pending.push((inner, path, to));
-                    }
-                    (None, None) => {
-                        let inode = entry.is_changed.then(|| entry.about.ino());
-                        if let Some(first) = inode.and_then(|inode| copies.get(&inode)) {
-                            fs::hard_link(short(first)?, short(&to)?)?;
-                        } else if copy_file(&entry.path, &entry.about, &to)? {
-                            self.finish(&to, &entry.about, entry.is_changed)?;
-                            copies.extend(inode.map(|inode| (inode, to)));
-                        }
-                    }
-                    (_, Some(_)) => {}
-                }
+        let mut created = Vec::new();
+        for (name, entry) in entries {
+            let to = folder.join(name);
+            let kind = entry.about.file_type();
+            let inode = entry.is_changed.then(|| entry.about.ino());
+            if kind.is_dir() && short(&to)?.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+                // It leads to a volume.
+            } else if kind.is_dir() {
+                fs::create_dir(short(&to)?)?;
+            } else if kind.is_char_device() || kind.is_block_device() {
+                continue;
+            } else if let Some(first) = inode.and_then(|inode| copies.get(&inode)) {
+                fs::hard_link(short(first)?, short(&to)?)?;
+                continue;
+            } else if kind.is_fifo() {
+                files::make_pipe(&to)?;
+            } else {
+                files::restore_permissions(&entry.path, 0o400);
+                copy_entry_with(&entry.path, &to, Holes::Keep)?;
+                copies.extend(inode.map(|inode| (inode, to.clone())));
             }
-            folders.push((to, folder));
+            created.push((to, entry));
         }
         // A folder may be locked, and each new entry changes its time.
-        for (to, View { about, changes, .. }) in folders.into_iter().rev() {
-            about.iter().try_for_each(|about| self.finish(&to, about, changes.is_some()))?;
-        }
-        Ok(())
+        created.iter().rev().try_for_each(|(copy, entry)| self.finish(copy, entry))
     }
 
     /// The times in an overlay differ between members.
-    fn finish(&self, copy: &Path, original: &Metadata, is_changed: bool) -> io::Result<()> {
+    fn finish(
+        &self,
+        copy: &Path,
+        Entry { about: original, is_changed, .. }: &Entry,
+    ) -> io::Result<()> {
         if !original.is_symlink() {
             fs::set_permissions(short(copy)?, original.permissions())?;
         }
-        if is_changed {
+        if *is_changed {
             files::set_time(copy, self.time)
         } else {
             files::set_exact_time(copy, (original.mtime(), 0))
@@ -222,65 +235,68 @@ impl<'a> Adoption<'a> {
     }
 }
 
-/// Returns `false` for a socket or a device, which no state has.
-fn copy_file(from: &Path, about: &Metadata, to: &Path) -> io::Result<bool> {
-    if about.file_type().is_fifo() {
-        files::make_pipe(to)?;
-    } else if about.is_file() || about.is_symlink() {
-        files::restore_permissions(from, 0o400);
-        copy_entry_with(from, to, Holes::Keep)?;
-    } else {
-        return Ok(false);
-    }
-    Ok(true)
-}
-
-/// A folder as the program saw it. Its paths lead through no link.
-struct View {
-    /// Its part in the overlay, and its part in the image unless that is hidden.
-    changes: Option<PathBuf>,
-    image: Option<PathBuf>,
-    /// `None` for `/`.
-    about: Option<Metadata>,
-}
-
-/// An entry of such a folder.
+/// An entry as the program saw it, or a device if it was deleted. Its path leads through no link.
 struct Entry {
     path: PathBuf,
     about: Metadata,
     /// Whether it is in the overlay.
     is_changed: bool,
-    /// `None` unless it is a folder.
-    view: Option<View>,
+    /// The image's folder of the same name, unless this is no folder.
+    original: Option<PathBuf>,
+    /// Whether the program has deleted that, and created this.
+    hides_original: bool,
 }
 
-impl View {
-    fn root(changes: &Path, image: &Path) -> Self {
-        files::restore_permissions(changes, 0o500);
-        Self { changes: Some(changes.to_owned()), image: Some(image.to_owned()), about: None }
+impl Entry {
+    fn root(changes: &Path, image: &Path) -> io::Result<Self> {
+        Ok(Self {
+            path: changes.to_owned(),
+            about: changes.symlink_metadata()?,
+            is_changed: true,
+            original: Some(image.to_owned()),
+            hides_original: false,
+        })
+    }
+
+    /// Whether it shows that the program has written or deleted something. The sandbox creates
+    /// folders too.
+    fn is_written(&self) -> bool {
+        self.is_changed && (!self.about.is_dir() || self.hides_original)
+    }
+
+    /// Whether it differs between members, and belongs to no state.
+    fn is_local(&self) -> bool {
+        self.about.file_type().is_socket()
+            || self.path.ends_with(files::PYTHON_CACHE)
+            || files::is_pid_file(&self.path, &self.about)
+    }
+
+    /// Returns the folders in the overlay and in the image that hold its entries.
+    fn layers(&self) -> [Option<&Path>; 2] {
+        let changes = (self.is_changed && self.about.is_dir()).then_some(&*self.path);
+        changes.inspect(|folder| files::restore_permissions(folder, 0o500));
+        [changes, self.original.as_deref().filter(|_folder| !self.hides_original)]
     }
 
     fn names(&self) -> io::Result<BTreeSet<OsString>> {
-        Ok(&names_in(self.changes.as_deref())? | &names_in(self.image.as_deref())?)
+        let [changed, original] = self.layers().map(names_in);
+        Ok(&changed? | &original?)
     }
 
-    /// A deleted entry is found as a device.
-    fn find(&self, name: &OsStr) -> io::Result<Option<Entry>> {
-        let changed = find_in(self.changes.as_deref(), name)?;
-        let original = find_in(self.image.as_deref(), name)?;
+    fn find(&self, name: &OsStr) -> io::Result<Option<Self>> {
+        let [changed, original] = self.layers().map(|folder| find_in(folder, name));
+        let changed = changed?;
+        let original = original?;
         let is_changed = changed.is_some();
         let Some((path, about)) = changed.or(original.clone()) else { return Ok(None) };
-        if !about.is_dir() {
-            return Ok(Some(Entry { path, about, is_changed, view: None }));
-        }
-        let mut image = original.filter(|(_path, about)| about.is_dir()).map(|(path, _about)| path);
-        if is_changed {
+        let original = original.filter(|(_path, other)| other.is_dir() && about.is_dir());
+        let is_merged = is_changed && original.is_some();
+        if is_merged {
             files::restore_permissions(&path, 0o500);
-            image.take_if(|_image| is_opaque(&path));
         }
-        let changes = is_changed.then(|| path.clone());
-        let view = Some(Self { changes, image, about: Some(about.clone()) });
-        Ok(Some(Entry { path, about, is_changed, view }))
+        let hides_original = is_merged && is_opaque(&path);
+        let original = original.map(|(folder, _about)| folder);
+        Ok(Some(Self { path, about, is_changed, original, hides_original }))
     }
 }
 

@@ -4,7 +4,7 @@ use crate::program::{
     versions::root::{Layout, image::tests::Built},
 };
 use serde_json::json;
-use std::os::unix::{fs::PermissionsExt as _, net::UnixListener};
+use std::os::unix::net::UnixListener;
 use tar::EntryType::{Regular, Symlink};
 
 const TIME: Duration = Duration::from_secs(1_700_000_000);
@@ -73,7 +73,7 @@ fn a_new_volume_gets_the_files_that_the_program_saw() {
     let stopped = Stopped::after(
         "mkdir -p srv/shop/uploads/emptied; cd srv/shop/uploads; echo new >replaced
         echo photo >added; ln added linked; chmod 640 added; ln -s /etc/passwd link
-        echo new >emptied/new; mkfifo pipe; mknod deleted c 0 0",
+        echo new >emptied/new; chmod 300 emptied; mkfifo pipe; mknod deleted c 0 0",
     );
     let changes = files::changes(stopped.home.path()).join("srv/shop/uploads");
     let flags = rustix::fs::XattrFlags::empty();
@@ -91,7 +91,7 @@ fn a_new_volume_gets_the_files_that_the_program_saw() {
         ["added=photo", "emptied/new=new", "linked=photo", "replaced=new", "untouched/old=old"]
     );
     assert_eq!(about("added").ino(), about("linked").ino());
-    assert_eq!(about("added").permissions().mode() & 0o777, 0o640);
+    assert_eq!(["added", "emptied"].map(|name| about(name).mode() & 0o777), [0o640, 0o300]);
     let has_switch_time = |name| about(name).modified().unwrap() == UNIX_EPOCH + TIME;
     assert_eq!(["added", "emptied", "untouched/old"].map(has_switch_time), [true, true, false]);
     assert!(filled::read(&stopped.work("")).unwrap().unwrap().contains(Path::new("uploads")));
@@ -110,6 +110,8 @@ fn a_new_volume_around_an_old_one_leaves_that_alone() {
 fn without_changes_the_next_image_fills_a_new_volume() {
     for (script, volume) in [
         ("echo new >srv/other", "/srv/shop"),
+        ("mkdir -p srv/shop/uploads/__pycache__; : >srv/shop/uploads/__pycache__/a", "/srv/shop"),
+        ("echo 7 >srv/shop/server.pid", "/srv/shop"),
         ("mkdir srv/shop/uploads", "/srv/shop/uploads"),
         ("echo new >srv/shop/logo", "/srv/shop/logo"),
         ("ln -s /etc srv/shop/uploads", "/srv/shop/uploads"),
