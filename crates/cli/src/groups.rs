@@ -85,7 +85,7 @@ pub(crate) fn print_conditions(console: &Console) {
     if !console.is_json() {
         console.note(
             "note: a request sees only its own group's data, and nothing detects a program that\n\
-             reads another tenant's. Verifiers of 0.3.0 and earlier refuse this policy",
+             reads another tenant's",
         );
     }
 }

@@ -65,7 +65,7 @@ impl OwnReplica {
             status.peers.iter().filter(|peer| peer.connected).map(|peer| ReplicaId(peer.id));
         let mut warnings = warnings(config, &after, &Vec::from_iter(connected));
         if config.policy().group().is_some()
-            && let Ok(Some(known)) =
+            && let Ok(known) =
                 crate::policies::served(&self.listener, &Authorities::of_system()).await
         {
             warnings.extend(shared_keys(config, &after, &known));
@@ -118,10 +118,6 @@ pub(crate) async fn fetch(
     match response.status {
         200 => serde_json::from_slice(&response.body)
             .map_err(|error| Failure::failed("answer-unexpected", format!("{endpoint}: {error}"))),
-        404 => Err(Failure::failed(
-            "members-needs-upgrade",
-            format!("{endpoint} is no replica of a release that changes members"),
-        )),
         _ => Err(http::unexpected(endpoint, &response)),
     }
 }

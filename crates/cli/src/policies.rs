@@ -62,19 +62,18 @@ pub(crate) fn client(
     Ok(client)
 }
 
-/// Fetches a gateway's chain, which nothing vouches for yet. An earlier release serves none.
+/// Fetches a gateway's chain, which nothing vouches for yet.
 pub(crate) async fn served(
     endpoint: &Endpoint,
     authorities: &Authorities,
-) -> Result<Option<PolicyTree>, Failure> {
+) -> Result<PolicyTree, Failure> {
     let call = Call::get("/.well-known/quorate/policies", "?");
     let response = plain_with(authorities, endpoint, call, FETCH_TIMEOUT).await;
     let endpoint = endpoint.clone();
     let error = match response {
         Ok(it) if it.status == 200 => {
-            return Ok(Some(PolicyTree::parse(&String::from_utf8_lossy(&it.body), &Strict)?));
+            return Ok(PolicyTree::parse(&String::from_utf8_lossy(&it.body), &Strict)?);
         }
-        Ok(it) if it.status == 404 => return Ok(None),
         Ok(it) => TrustError::Unserved { endpoint, reason: format!("status {}", it.status) },
         Err(source) => TrustError::Transport { endpoint, source },
     };

@@ -130,8 +130,7 @@ codes! {
          never repaired, so percent-encode such characters.";
     KEY_FORM = 400 "key-form":
         "The Idempotency-Key is empty, has unbalanced quotes, or needs quotes. It needs them if it \
-         contains a space or a backslash, or if some replicas run a release that accepts only \
-         quoted keys. This form always works: \
+         contains a space or a backslash. This form always works: \
          Idempotency-Key: \"8e03978e-40d5-43e8-bc93-6894a57f9324\".";
     KEY_TOO_LONG = 400 "key-too-long":
         "The Idempotency-Key has more than 255 bytes. A random UUID is enough: \

@@ -213,8 +213,7 @@ pub(crate) enum Propose {
         /// Give programs a new common secret, from their next checkpoint or deployment on
         #[arg(long)]
         new_secret: bool,
-        /// Also serve this URL, such as `https://www.shop.example`. All members must run a release
-        /// after 0.5.0. Not with groups or layer 2
+        /// Also serve this URL, such as `https://www.shop.example`. Not with groups or layer 2
         #[arg(long, value_name = "URL")]
         public_url: Vec<String>,
         /// Publish this address for the links to your replica, after it has moved

@@ -16,10 +16,7 @@ pub(crate) async fn follow(
     endpoint: &Endpoint,
     authorities: &Authorities,
 ) -> Result<(), Failure> {
-    let served = served(endpoint, authorities).await?.ok_or_else(|| {
-        Failure::failed("policy-unserved", format!("{endpoint} serves no policy chain"))
-            .hint("name the gateway of a replica that runs this release")
-    })?;
+    let served = served(endpoint, authorities).await?;
     let mut merged = tree.clone();
     merged.merge(&served)?;
     refuse_recoveries(&merged, &served, endpoint)?;

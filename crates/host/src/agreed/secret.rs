@@ -14,8 +14,7 @@ use crate::text::parse_digest;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_replica::checkpoints::ProgramSecret;
 use quorate_system::files::write_private;
-use quorate_types::{Digest, plain_text};
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Digest, Sha256, plain_text};
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
 const FILE: &str = "program.key";
@@ -53,8 +52,7 @@ pub fn save_program_secret(keys_dir: &Path, secret: &ProgramSecret) -> io::Resul
 
 /// Derives a value for one purpose. It reveals neither the secret nor other derived values.
 fn derive(secret: &CommonSecret, purpose: &str) -> [u8; 32] {
-    let hash = Sha256::new_with_prefix("quorate-agreed/1 ").chain_update(secret.bytes());
-    hash.chain_update(purpose).finalize().into()
+    Sha256::of(&[b"quorate-agreed/1 ", secret.bytes().as_ref(), purpose.as_bytes()]).0
 }
 
 fn read(path: &Path) -> io::Result<ProgramSecret> {

@@ -13,9 +13,6 @@ use quorate_proof::{Policy, SignatureCheck as _, Strict};
 use quorate_types::{ReplicaId, Signature};
 use std::collections::BTreeMap;
 
-/// The most periods between two messages to a peer that has sent no signatures.
-const PAUSE_MAX: u32 = 2_048;
-
 /// Members' signatures on one state.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Default, Eq, PartialEq)]
 pub struct StateSignatures(pub BTreeMap<ReplicaId, Signature>);
@@ -52,15 +49,13 @@ pub struct SignatureCollector {
     cosigner: Cosigner,
     /// Each member's last message, and this replica's. The signatures are not verified.
     announced: BTreeMap<ReplicaId, Vec<(PackedState, Signature)>>,
-    /// The periods since each link came up, or since the last new state.
-    periods: BTreeMap<ReplicaId, u32>,
 }
 
 impl SignatureCollector {
     /// Creates a collector without any signatures.
     #[must_use]
     pub fn new(me: ReplicaId, policy: Policy, cosigner: Cosigner) -> Self {
-        Self { me, policy, cosigner, announced: BTreeMap::new(), periods: BTreeMap::new() }
+        Self { me, policy, cosigner, announced: BTreeMap::new() }
     }
 
     /// Takes a peer's [`StateMessage::Signed`].
@@ -81,22 +76,10 @@ impl SignatureCollector {
         // The oldest state is the last one that peers shared, so a backup may need it.
         let newest = own.iter().skip(1).rev().take(ANNOUNCED_MAX - 1);
         let signed: Vec<_> = newest.chain(own.first()).map(sign).collect();
-        if self.announced.insert(self.me, signed.clone()).as_ref() != Some(&signed) {
-            self.periods.clear();
-        }
-        self.periods.retain(|peer, _| up.contains(peer));
+        self.announced.insert(self.me, signed.clone());
         self.announced.retain(|peer, _| *peer == self.me || up.contains(peer));
-        let mut messages = Vec::new();
-        for peer in up {
-            let periods = self.periods.entry(*peer).or_default();
-            *periods = periods.wrapping_add(1);
-            // Release 0.5.0 logs a warning for each such message.
-            let is_due = periods.is_power_of_two() || periods.is_multiple_of(PAUSE_MAX);
-            if !signed.is_empty() && (is_due || self.announced.contains_key(peer)) {
-                messages.push((*peer, StateMessage::Signed(signed.clone())));
-            }
-        }
-        messages
+        let receivers = if signed.is_empty() { &[] } else { up };
+        receivers.iter().map(|peer| (*peer, StateMessage::Signed(signed.clone()))).collect()
     }
 
     /// Returns f + 1 verified signatures on a state, if that many have arrived.

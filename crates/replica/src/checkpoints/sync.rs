@@ -7,8 +7,7 @@
 //! disk or a long absence, or its replay differs. It also does so to skip a long replay, and to
 //! replace a state that a quorum of other members contradicts.
 //!
-//! These messages have their own kind of frame, which the replicas' protocol never sees. Up to
-//! 0.5.0, a replica without checkpoints closes its link at such a frame.
+//! These messages have their own kind of frame, which the replicas' protocol never sees.
 
 use super::{
     Dissent, FetchEffect, FetchInput, Fetcher, InstanceProgress, PackedState, Requester,

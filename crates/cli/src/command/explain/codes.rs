@@ -276,8 +276,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The proof holds, but it is for another call or another destination. Check that --to is \
          the URL that the caller's operators agreed on. Otherwise, the call was altered.";
     "members-needs-upgrade":
-        "A replica runs a release that cannot change members. Upgrade it. If the proposal \
-         removes it, stop it instead.";
+        "Under `ring`, a group can change its members only once the ordering group has changed its \
+         own. Run `quorate propose renew` there, or check that it can be reached.";
     "proposal-invalid":
         "The change of members would be unsafe, or does not fit this replica's configuration. \
          The message says why. Nothing has changed; correct it and propose again.";

@@ -395,13 +395,8 @@ fn failure_text(listener: &Listener) -> String {
 }
 
 fn details(status: &Status, rate: Option<f64>) -> ReplicaDetails {
-    let mut problems = status.problems.clone();
-    if problems.is_empty() {
-        // Earlier releases list none.
-        problems.extend(status.instance.as_ref().and_then(Problem::of_instance));
-    }
     ReplicaDetails {
-        problems,
+        problems: status.problems.clone(),
         ready: status.ready,
         reason: status.reason.clone(),
         view: status.view,

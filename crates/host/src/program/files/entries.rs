@@ -7,11 +7,10 @@ use super::{
 use crate::program::{FilesError, edition::Behaviour, files};
 use quorate_proof::sha256;
 use quorate_system::files::short;
-use quorate_types::Digest;
-use ring::digest::{Context, SHA256};
+use quorate_types::{Digest, Sha256};
 use std::{
     fs::{self, File},
-    io::{self, BufRead as _, BufReader, Read as _},
+    io::{self, BufReader, Read as _},
     os::unix::{
         ffi::OsStrExt as _,
         fs::{PermissionsExt as _, symlink},
@@ -37,14 +36,9 @@ pub(crate) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
 
 /// Hashes a file without reading all of it into memory.
 pub(crate) fn hash_file(path: &Path) -> io::Result<Digest> {
-    // Without the processor's SHA instructions, this library is the faster one.
-    let mut hash = Context::new(&SHA256);
-    let mut file = BufReader::with_capacity(64 << 10, File::open(short(path)?)?);
-    while !file.fill_buf()?.is_empty() {
-        hash.update(file.buffer());
-        file.consume(file.buffer().len());
-    }
-    hash.finish().as_ref().try_into().map(Digest).map_err(io::Error::other)
+    let mut hash = Sha256::default();
+    io::copy(&mut BufReader::with_capacity(64 << 10, File::open(short(path)?)?), &mut hash)?;
+    Ok(hash.finish())
 }
 
 /// Lists the files and links below a folder, relative to it.

@@ -38,8 +38,7 @@ use quorate_replica::checkpoints::{
     BY_FILE_MAGIC, FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset,
 };
 use quorate_system::files::short;
-use quorate_types::Digest;
-use ring::digest::{Context, SHA256};
+use quorate_types::{Digest, Sha256};
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -89,7 +88,7 @@ pub(crate) fn pack(
         head.bytes.extend(MAGIC);
     }
     manifest.serialize(&mut head.bytes)?;
-    let mut hash = Hasher::new();
+    let mut hash = Sha256::default();
     hash.write_all(&head.bytes)?;
     let mut pieces = vec![head];
     for (path, kind) in list(folder, manifest, shipped, index.as_ref())? {
@@ -104,7 +103,7 @@ pub(crate) fn pack(
     }
     hash.write_all(&end.bytes)?;
     pieces.push(end);
-    Ok((hash.finish()?, layout::encode(folder, &pieces)?))
+    Ok((hash.finish(), layout::encode(folder, &pieces)?))
 }
 
 fn piece_of(folder: &Path, path: &Path, kind: EntryKind) -> io::Result<Piece> {
@@ -129,26 +128,26 @@ fn piece_of(folder: &Path, path: &Path, kind: EntryKind) -> io::Result<Piece> {
 /// Reads all of a state, and returns the hash that [`pack`] returned for it.
 pub(crate) fn hash_packed(state: &StateBytes) -> io::Result<Digest> {
     let mut head = Vec::new();
-    let mut hash = Hasher::new();
+    let mut hash = Sha256::default();
     state.copy(0, HEAD_BYTES as u64, &mut head)?;
     let mut hashed = state.reader().take(times_offset(&head, state.length()?));
     if head.starts_with(&BY_FILE_MAGIC) {
         hash_by_file(&mut hashed, &mut hash)?;
     }
     io::copy(&mut hashed, &mut hash)?;
-    hash.finish()
+    Ok(hash.finish())
 }
 
 /// Hashes a state of version 3 up to its empty path.
-fn hash_by_file(from: &mut impl Read, hash: &mut Hasher) -> io::Result<()> {
+fn hash_by_file(from: &mut impl Read, hash: &mut Sha256) -> io::Result<()> {
     <([u8; HEAD_BYTES], Manifest)>::deserialize_reader(from)?.serialize(hash)?;
     while let Some(path) = read_path(from)? {
         let (kind, length) = <(EntryKind, u64)>::deserialize_reader(from)?;
         (path.as_os_str().as_bytes(), kind, length).serialize(hash)?;
         if matches!(kind, EntryKind::File | EntryKind::Executable) {
-            let mut of_file = Hasher::new();
+            let mut of_file = Sha256::default();
             io::copy(&mut from.take(length), &mut of_file)?;
-            hash.write_all(&of_file.finish()?.0)?;
+            hash.write_all(&of_file.finish().0)?;
         } else {
             io::copy(&mut from.take(length), hash)?;
         }
@@ -308,30 +307,6 @@ pub(crate) fn is_below_roots(path: &Path) -> bool {
     starts_with_root
         && parts.clone().next().is_some()
         && parts.all(|it| matches!(it, Component::Normal(_)))
-}
-
-/// Without the processor's SHA instructions, this library is the faster one.
-struct Hasher(Context);
-
-impl Hasher {
-    fn new() -> Self {
-        Self(Context::new(&SHA256))
-    }
-
-    fn finish(self) -> io::Result<Digest> {
-        self.0.finish().as_ref().try_into().map(Digest).map_err(io::Error::other)
-    }
-}
-
-impl Write for Hasher {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

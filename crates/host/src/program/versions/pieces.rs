@@ -18,8 +18,7 @@ use quorate_replica::checkpoints::{
     versions::{self, NoOffer, Offer, Piece, PieceName},
 };
 use quorate_system::files::{make_folder, rename, short, write};
-use quorate_types::{Digest, Wire as _};
-use ring::digest::{Context, SHA256};
+use quorate_types::{Digest, Sha256, Wire as _};
 use std::{
     fs::{self, File},
     io::{self, BufReader, Write as _},
@@ -75,11 +74,11 @@ impl OpenPiece {
             piece.bytes += segment.length();
             piece.segments.push((offset, segment));
         }
-        let mut hash = Context::new(&SHA256);
+        let mut hash = Sha256::default();
         for from in (0..piece.bytes).step_by(PART_BYTES as usize) {
             hash.update(&piece.read_part(from)?);
         }
-        Ok(Self { hash: finish(hash)?, ..piece })
+        Ok(Self { hash: hash.finish(), ..piece })
     }
 
     /// Reads the part at an offset. It is empty after the piece's end.
@@ -98,15 +97,11 @@ impl OpenPiece {
     }
 }
 
-fn finish(hash: Context) -> io::Result<Digest> {
-    hash.finish().as_ref().try_into().map(Digest).map_err(io::Error::other)
-}
-
 /// A piece that is being fetched. Dropping it removes its files.
 pub struct IncomingPiece {
     scratch: PathBuf,
     file: File,
-    hash: Context,
+    hash: Sha256,
 }
 
 impl IncomingPiece {
@@ -190,7 +185,7 @@ impl ProgramVersions {
             let scratch = self.store.unfinished_folder()?;
             make_folder(&scratch)?;
             let file = File::create_new(scratch.join("piece"))?;
-            Ok(IncomingPiece { scratch, file, hash: Context::new(&SHA256) })
+            Ok(IncomingPiece { scratch, file, hash: Sha256::default() })
         };
         create().map_err(FilesError::at(self.path()))
     }
@@ -199,13 +194,13 @@ impl ProgramVersions {
     /// waits at least as long as this replica's `own` settings say.
     pub fn adopt_piece(
         &self,
-        incoming: IncomingPiece,
+        mut incoming: IncomingPiece,
         name: &PieceName,
         offer: &Offer,
         own: &Readiness,
     ) -> Result<bool, FilesError> {
         let path = incoming.path();
-        if finish(incoming.hash.clone()).map_err(FilesError::at(&path))? != offer.hash {
+        if std::mem::take(&mut incoming.hash).finish() != offer.hash {
             return Ok(false);
         }
         match name.piece {

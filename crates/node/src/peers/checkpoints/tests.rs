@@ -1,7 +1,6 @@
 use super::*;
 use quorate_crypto::{Cosigner, ReplicaKeys};
-use quorate_proof::Policy;
-use quorate_proof::sha256;
+use quorate_proof::{Policy, sha256};
 use quorate_replica::checkpoints::signatures::{StateSignatures, statement};
 use quorate_types::FaultModel;
 
@@ -155,21 +154,6 @@ fn only_enough_distinct_members_of_the_same_policy_prove_a_state() {
     // Another epoch or group may have the same keys, but has another text.
     let other = Policy::parse(&format!("# later\n{}", policy.text())).unwrap();
     assert_eq!(valid.verify(&state, &other), None);
-}
-
-#[test]
-fn a_peer_that_never_signs_gets_signatures_ever_more_rarely() {
-    let ((policy, keys), state) =
-        (members(), PackedState { next: Index(9), digest: sha256(b""), bytes: 7 });
-    let (mut own, up) =
-        (SignatureCollector::new(ReplicaId(0), policy, keys[0].clone()), [ReplicaId(1)]);
-    let count =
-        |own: &mut SignatureCollector| (0..20).flat_map(|_| own.tick(&[state], &up)).count();
-    assert_eq!([count(&mut own), count(&mut own)], [5, 1]);
-    own.tick(&[state], &[]);
-    assert_eq!(count(&mut own), 5, "the link is new");
-    own.on_signed(up[0], &[]);
-    assert_eq!(count(&mut own), 20);
 }
 
 #[tokio::test]

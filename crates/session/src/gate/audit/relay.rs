@@ -8,19 +8,19 @@
 //! Every relay tells its sidecar which retries the gate has refused.
 
 use super::signed::{CopyChunks, SIGNED, vote_digest};
-use crate::gate::{
-    database::Database,
-    driver::handshake::{GSS, SSL, named_request},
-    sql::{Effect, Script, truncate_name},
-    vote::operation::{LoggedStatement, display_values, logged_chunk},
-    wire::{
-        BodyReader, Frame, FrameReader, NAMING, PgMessage, REFUSED_RETRY, REQUEST,
-        RESULT_BYTES_MAX, SIGNATURE, Value, error, is_fatal, put, put_text,
-    },
-};
 use crate::{
     BoxFuture, RefusedRetries,
     auth::{InstanceKey, hex},
+    gate::{
+        database::Database,
+        driver::handshake::{GSS, SSL, named_request},
+        sql::{Effect, Script, truncate_name},
+        vote::operation::{LoggedStatement, display_values, logged_chunk},
+        wire::{
+            BodyReader, Frame, FrameReader, PgMessage, REFUSED_RETRY, REQUEST, RESULT_BYTES_MAX,
+            SIGNATURE, Value, error, is_fatal, put, put_text,
+        },
+    },
     listener::serve_connections,
 };
 use bytes::{BufMut as _, BytesMut};
@@ -136,15 +136,12 @@ async fn relay(
     let (request, nonce) = (named_request(&first), u128::from_be_bytes(crate::random()?));
     let mut signer =
         Signer { key, request, nonce, statements: HashMap::new(), chunks: CopyChunks::default() };
-    let (must_sign, mut can_name, mut is_in_batch) = (AtomicBool::new(false), false, false);
+    let must_sign = AtomicBool::new(false);
+    let mut is_in_batch = false;
     let has_said_goodbye = AtomicBool::new(false);
     tokio::select! {
         biased;
-        _ = forward(FrameReader::new(read), &mut program, |frame, out| {
-            can_name |= frame.tag() == b'S' && frame.body().starts_with(NAMING.as_bytes());
-            if frame.tag() == b'Z' && naming.is_some() && !can_name {
-                out.put(error("FATAL", "0A000", "this gate cannot serve workers", "upgrade it"));
-            }
+        _ = forward(FrameReader::new(read), &mut program, |frame, _out| {
             if frame.tag() == b'S' && frame.body().starts_with(SIGNED.as_bytes()) {
                 must_sign.store(true, Ordering::Relaxed);
             }

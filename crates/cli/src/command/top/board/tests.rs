@@ -256,15 +256,16 @@ fn linked_replicas_without_a_url_are_not_shown_as_missing() {
 }
 
 #[test]
-fn a_dead_program_comes_before_the_table_also_at_an_earlier_release() {
+fn a_dead_program_comes_before_the_table() {
     let copy = json!({
         "url": "", "standing": "restoring", "code": "program-ended", "reason": "a:\nb\nc",
     });
-    let old = |id| Status { instance: serde_json::from_value(copy.clone()).unwrap(), ..status(id) };
-    let problems = Vec::from_iter(old(0).instance.as_ref().and_then(Problem::of_instance));
+    let dead =
+        |id| Status { instance: serde_json::from_value(copy.clone()).unwrap(), ..status(id) };
+    let problems = Vec::from_iter(dead(0).instance.as_ref().and_then(Problem::of_instance));
     let mut fixture = Fixture::new();
-    fixture.record(0, 0, Ok(Status { problems, ..old(0) }));
-    fixture.record(1, 0, Ok(old(1)));
+    fixture.record(0, 0, Ok(Status { problems: problems.clone(), ..dead(0) }));
+    fixture.record(1, 0, Ok(Status { problems, ..dead(1) }));
     fixture.record(2, 0, Ok(status(2)));
     let lines = render(&fixture.snapshot(10), 120, 3);
     assert!(lines[1].text.starts_with("3 of 4 ready, 2 with a problem"), "{lines:?}");

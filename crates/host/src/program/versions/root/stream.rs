@@ -1,8 +1,7 @@
 //! Reads parts of archives, which may be compressed, in constant memory.
 
 use super::entries::{Entries, damaged, refuse, unquoted};
-use quorate_types::Digest;
-use ring::digest::{Context, SHA256};
+use quorate_types::{Digest, Sha256};
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
@@ -72,7 +71,7 @@ impl Section {
         let source = Box::new(BufReader::with_capacity(BUFFER_BYTES, self));
         let mut stream = Stream::new(source, io::sink());
         stream.skip(u64::MAX)?;
-        stream.into_hash()
+        Ok(stream.hash.finish())
     }
 
     /// Reads the archive in it from start to end, and writes its plain bytes to `copy`.
@@ -84,7 +83,7 @@ impl Section {
             return Err(damaged());
         }
         stream.copy.flush()?;
-        Ok(Scanned { entries, length: stream.position, hash: stream.into_hash()? })
+        Ok(Scanned { entries, length: stream.position, hash: stream.hash.finish() })
     }
 }
 
@@ -123,13 +122,13 @@ pub(super) struct Scanned {
 struct Stream<W> {
     source: Box<dyn BufRead>,
     copy: W,
-    hash: Context,
+    hash: Sha256,
     position: u64,
 }
 
 impl<W: Write> Stream<W> {
     fn new(source: Box<dyn BufRead>, copy: W) -> Self {
-        Self { source, copy, hash: Context::new(&SHA256), position: 0 }
+        Self { source, copy, hash: Sha256::default(), position: 0 }
     }
 
     /// Passes the next bytes to a function. Returns their number, which is 0 at the end.
@@ -149,10 +148,6 @@ impl<W: Write> Stream<W> {
         let start = self.position;
         while self.next(bytes - (self.position - start), |_| ())? > 0 {}
         Ok(self.position - start)
-    }
-
-    fn into_hash(self) -> io::Result<Digest> {
-        self.hash.finish().as_ref().try_into().map(Digest).map_err(io::Error::other)
     }
 }
 
