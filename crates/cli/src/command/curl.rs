@@ -181,7 +181,8 @@ impl Curl {
         if failure.code == "policy-fork" {
             failure.exit = Exit::NotVerified;
         }
-        if is_write && was_sent && !["key-too-short", "answer-withheld"].contains(&&*failure.code) {
+        let blames_key = ["key-form", "key-too-short", "answer-withheld"].contains(&&*failure.code);
+        if is_write && was_sent && !blames_key {
             let retry = format!("to repeat this write safely, add -H 'Idempotency-Key: {key}'");
             failure.hint = Some(failure.hint.map_or(retry.clone(), |it| format!("{it}; {retry}")));
         }

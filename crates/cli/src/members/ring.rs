@@ -11,8 +11,8 @@ use quorate_proof::{NextEpoch, PolicyChain, epochs::LostGroups};
 use quorate_protocol::wire::GroupRecord;
 use quorate_types::Refusal;
 
-const REWIND_WARNING: &str = "; the backup is from an earlier epoch, so clients whose policy begins \
-    after that epoch need the new one";
+const REWIND_WARNING: &str = "; the backup is from an earlier epoch, so clients whose policy \
+    begins after that epoch need the new one";
 
 fn ends_current_epoch(chain: &PolicyChain, record: &GroupRecord) -> bool {
     chain.policies().nth_back(1).is_some_and(|ended| Domain::of(ended).scope() == record.origin)

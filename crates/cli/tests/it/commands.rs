@@ -169,7 +169,8 @@ fn a_retry_gets_the_first_response_with_a_quoted_or_bare_key() {
     dev.event("ready");
     // A sequencer executes the request, and a replica queues it for the sequencer.
     for (port, status) in [(port + 4, 201), (port, 202)] {
-        let (url, bare) = (format!("http://127.0.0.1:{port}/kv/{port}"), format!("{port:022}"));
+        let url = format!("http://127.0.0.1:{port}/kv/{port}");
+        let bare = format!("8e03978e-40d5-43e8-bc93-6894a57{port:05}");
         for key in [bare.clone(), format!("\"{bare}\"")] {
             let key = format!("Idempotency-Key: {key}");
             let run = user.run(&["curl", "--output", "json", "-X", "PUT", "-H", &key, &url]);

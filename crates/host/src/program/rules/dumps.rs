@@ -11,7 +11,7 @@ const ENTRIES_PREFIX: &str = "entries-";
 /// Without its own interval, a version is dumped at every tenth checkpoint.
 const CHECKPOINTS_PER_DUMP: u64 = 10;
 
-/// The part of a [`Profile`] that says how and when its files are dumped.
+/// The part of a profile that says how and when its files are dumped.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DumpRules {

@@ -12,7 +12,7 @@ const VOLUMES_MAX: usize = 32;
 const VOLUME_BYTES_MAX: usize = 255;
 const USER_BYTES_MAX: usize = 65;
 
-/// The part of a [`Profile`] that makes its root an image.
+/// The part of a profile that makes its root an image.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImageRules {

@@ -7,7 +7,7 @@ use serde_json::json;
 use std::os::unix::net::UnixListener;
 use tar::EntryType::{Regular, Symlink};
 
-const TIME: Duration = Duration::from_secs(1_700_000_000);
+const TIME: Duration = Duration::from_secs(1_800_000_000);
 
 /// An image with the volume `/srv/shop/db`, after its stop.
 struct Stopped {
