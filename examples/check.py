@@ -12,6 +12,7 @@ import os
 import pathlib
 import re
 import select
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -67,7 +68,11 @@ class Shell:
             "venv/": f"{folder}/venv/",
             "repositories/": f"{folder}/repositories/",
         }
-        search_path = f"{pathlib.Path(binary).parent}:{os.environ['PATH']}"
+        # A rehearsal searches each folder in PATH, and a build's folder can be too large for that.
+        commands = pathlib.Path(folder, "commands")
+        commands.mkdir()
+        shutil.copy(binary, commands / "quorate")
+        search_path = f"{commands}:{os.environ['PATH']}"
         self.bash = subprocess.Popen(
             ["bash", "--noprofile", "--norc"],
             stdin=subprocess.PIPE,

@@ -119,7 +119,8 @@ impl AccessList {
         for path in &named {
             if !find_closed(path, is_closed, &mut found) && sandbox.is_sealed() {
                 return Err(io::Error::other(format!(
-                    "{path:?} is too large to search for sockets"
+                    "{path:?} is too large to search for sockets; name a smaller folder in the \
+                     replica's PATH, in `open` or in the command line"
                 )));
             }
         }

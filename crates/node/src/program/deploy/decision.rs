@@ -41,11 +41,10 @@ pub(super) enum Action {
 }
 
 pub(super) fn decide(facts: Facts<'_>) -> Action {
-    let Facts { version, voter: (me, committee), own, lacked, .. } = facts;
+    let Facts { version, voter: (me, _committee), own, lacked, .. } = facts;
     let is_running = facts.running == Some(version);
     let has_acceptance = own.is_some_and(|own| !own.is_logged_for(deploy::withdrawal(me)));
-    // A replica that is a quorum by itself would decide its withdrawal.
-    if is_running && has_acceptance && committee.quorum_min() > 1 {
+    if is_running && has_acceptance {
         return Action::Withdraw;
     }
     if is_running || facts.awaited == Some(version) {
@@ -131,7 +130,7 @@ mod tests {
         decide(Facts {
             version: GIVEN,
             deployments: &Deployments { accepted: accepted.collect(), ..Deployments::default() },
-            voter: (ME, Committee::new(if has("alone") { 1 } else { 4 }, FaultModel::Bft).unwrap()),
+            voter: (ME, Committee::new(4, FaultModel::Bft).unwrap()),
             running: Some(if has("running") { GIVEN } else { OTHER }),
             awaited: has("awaited").then_some(GIVEN),
             lacked: has("lacking").then_some(OTHER),
@@ -154,7 +153,6 @@ mod tests {
             ("running withdrawn", Store),
             ("running accepted-other", Withdraw),
             ("running signed", Withdraw),
-            ("running accepted-other alone", Store),
             ("running learner lacking", Store),
             ("awaited accepted-other", Store),
             ("awaited learner lacking", Store),
