@@ -134,3 +134,22 @@ fn nothing_replaces_files_of_the_state_or_follows_a_link_there() {
     assert_eq!(stopped.files("a"), ["file=kept"]);
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn only_an_image_awaits_a_next_version_that_is_missing_or_damaged() {
+    let fixture = crate::program::states::tests::Fixture::new(&[]);
+    let versions = fixture.states.versions();
+    let add =
+        |edition, image| fixture.add(&Profile { edition, image, ..Profile::NEWEST }.join("run"));
+    let [older, newest] = [4, 5].map(|edition| add(edition, None));
+    let image = add(4, Some(ImageRules::default()));
+    let lacks = |running, next| versions.lacks_next(running, next).unwrap();
+    assert!(lacks(&image, &Digest::ZERO));
+    assert!(!lacks(&image, &newest) && !lacks(&older, &Digest::ZERO));
+    let precedes =
+        [older, newest, Digest::ZERO].map(|version| versions.precedes_adoption(&version));
+    assert_eq!(precedes, [true, false, false]);
+
+    fs::write(versions.folder(&newest).join("line"), "run").unwrap();
+    assert!(lacks(&image, &newest));
+}
