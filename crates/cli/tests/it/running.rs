@@ -102,8 +102,13 @@ pub(crate) fn pid(number: u64) -> Pid {
     Pid::from_raw(i32::try_from(number).unwrap()).unwrap()
 }
 
-pub(crate) fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + EVENT_TIMEOUT;
+pub(crate) fn wait_for(what: &str, done: impl FnMut() -> bool) {
+    wait_longer_for(what, Duration::ZERO, done);
+}
+
+/// Like [`wait_for`], for an event that may follow a pause of the product.
+pub(crate) fn wait_longer_for(what: &str, pause: Duration, mut done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + pause + EVENT_TIMEOUT;
     while !done() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
         thread::sleep(Duration::from_millis(50));

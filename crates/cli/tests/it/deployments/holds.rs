@@ -1,8 +1,8 @@
 //! Each hold says what would be lost, and its way out works.
 
 use super::{Fixture, checkpoints::hold_in};
-use crate::running::{Dev, free_ports, gateway, wait_for};
-use std::{fs, net::TcpListener};
+use crate::running::{Dev, free_ports, gateway, wait_for, wait_longer_for};
+use std::{fs, net::TcpListener, time::Instant};
 
 /// Keeps only `/orders` in a file. `/enter` locks after one wrong code, and only `/report` shows
 /// the `/events`. START stands for what it does before it listens.
@@ -71,13 +71,17 @@ impl Fixture {
 fn a_lock_in_memory_holds_a_checkpoint_until_it_expires() {
     let Some((fixture, _dev)) = Fixture::office("") else { return };
     fixture.user.run(&["curl", "-d", "1111", &(gateway(&fixture.ready, 0) + "/enter")]);
+    let began = Instant::now();
     fixture.pass_interval("/orders");
     let reason = fixture.wait_for_hold("POST /enter is no longer refused");
+    let rehearsal = began.elapsed();
     assert!(reason.contains("Wait until the lock has expired"), "{reason}");
     assert_eq!(fixture.status(0).unwrap()["problems"][0]["code"], "checkpoint-held");
     // No later entry moves the log's time.
     fixture.post("/shorten", "1");
-    wait_for("a checkpoint", || fixture.checkpoint(0) > 0);
+    // A replica rests nine times as long as a rehearsal took. The next one may still find the lock,
+    // and then two must pass.
+    wait_longer_for("a checkpoint", rehearsal * 25, || fixture.checkpoint(0) > 0);
 }
 
 #[test]
