@@ -4,8 +4,8 @@ use crate::{
     Error, Listener,
     files::{create_temp_folder, remove_folder},
 };
-use quorate_client::Endpoint;
 use quorate_config::Config;
+use quorate_host::program::InstanceAddress;
 use quorate_host::{
     InstanceProblem, ReplayProgram,
     agreed::AgreedError,
@@ -83,7 +83,7 @@ impl OwnedProgram {
 
     /// Starts the program unless it runs. Only a call does so, because a version may have been
     /// replaced without ever starting.
-    pub(crate) async fn start(&mut self) -> Result<Option<Endpoint>, Error> {
+    pub(crate) async fn start(&mut self) -> Result<Option<InstanceAddress>, Error> {
         if self.program.process().is_some() {
             return Ok(None);
         }
@@ -97,18 +97,18 @@ impl OwnedProgram {
     }
 
     /// Restarts the program and gives it more time, if an attempt is left.
-    pub(crate) async fn retry(&mut self) -> Result<Option<Endpoint>, Error> {
+    pub(crate) async fn retry(&mut self) -> Result<Option<InstanceAddress>, Error> {
         let Some(retries) = &mut self.retries else { return Ok(None) };
         retries.fail();
         if retries.is_over() {
             return Ok(None);
         }
-        let endpoint = self.program.restart().await.map_err(failed)?;
+        let address = self.program.restart().await.map_err(failed)?;
         if let Some(process) = self.program.process() {
             process.replay_in_real_time();
         }
         tokio::time::sleep(retries.wait()).await;
-        Ok(Some(endpoint))
+        Ok(Some(address))
     }
 }
 

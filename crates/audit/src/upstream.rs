@@ -293,9 +293,9 @@ impl FreshInstance {
         while self.layer2.is_none()
             && result.as_ref().is_some_and(may_be_unready)
             && let Some(owned) = &mut self.owned
-            && let Some(endpoint) = owned.retry().await?
+            && let Some(address) = owned.retry().await?
         {
-            self.instance = ServiceInstance::new(endpoint, self.rules.clone());
+            self.instance = ServiceInstance::new(address, self.rules.clone());
             result = self.compare(entry, exchange).await?;
         }
         if let Some(owned) = &mut self.owned {
@@ -375,10 +375,10 @@ impl FreshInstance {
             }
             self.has_executed = true;
             if let Some(owned) = &mut self.owned
-                && let Some(endpoint) = owned.start().await?
+                && let Some(address) = owned.start().await?
             {
-                self.url = format!("http://{}", endpoint.authority());
-                self.instance = ServiceInstance::new(endpoint, self.rules.clone());
+                self.url = address.to_string();
+                self.instance = ServiceInstance::new(address, self.rules.clone());
             }
         }
         let program = self.owned.as_mut().and_then(|owned| owned.program.process());

@@ -8,7 +8,7 @@ mod late_member;
 mod outbox;
 mod root;
 
-pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
+pub(crate) use agreement::{AgreementArguments, check_network, drop_missing_mechanisms};
 pub(crate) use dumps::DumpArguments;
 pub(crate) use image::{ImageArguments, refusal};
 pub(crate) use late_member::LateMemberArguments;

@@ -9,9 +9,10 @@ struct __attribute__((packed)) address {
     uint32_t ipv4, ipv6[4], scope;
 };
 
-/* Whether a host is on the loopback, or unspecified. */
+/* Whether a host is on the loopback, or unspecified. In a network of its own, every host is local. */
 static int is_local(const struct address *address) {
     uint32_t host = address->ipv4;
+    if (notes()->has_own_network) return address->family == IPV4 || address->family == IPV6;
     if (address->family == IPV6) {
         if (address->ipv6[0] | address->ipv6[1]) return 0;
         host = address->ipv6[3];

@@ -14,10 +14,10 @@ use rustix::net::{
     socket_with,
 };
 use std::{
-    fs, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
+    fs::{self, File},
+    io::{self, BufRead as _, BufReader, Seek as _},
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _},
 };
-use tokio::net::TcpStream;
 
 /// The number of the loopback device in every network namespace.
 pub(crate) const LOOPBACK_DEVICE: u32 = 1;
@@ -166,6 +166,30 @@ fn read_tables(protocol: Protocol, port: Option<u16>) -> Vec<Listener> {
     all.filter(|listener| port.is_none_or(|port| port == listener.address.port())).collect()
 }
 
+/// The TCP tables of one network namespace. They stay with it, whichever process reads them.
+#[derive(Debug)]
+pub(crate) struct SocketTables(pub(crate) Vec<File>);
+
+impl SocketTables {
+    /// Opens those of this process's namespace. The kernel may lack that of IPv6.
+    pub(crate) fn open() -> io::Result<Self> {
+        let [ipv4, ipv6] = TCP.tables.map(File::open);
+        Ok(Self([ipv4?].into_iter().chain(ipv6.ok()).collect()))
+    }
+
+    /// A table begins with a heading and the listeners, so its connections are not read.
+    pub(crate) fn listeners(&self) -> Vec<Listener> {
+        let mut found = Vec::new();
+        for mut table in &self.0 {
+            if table.rewind().is_ok() {
+                let rows = BufReader::new(table).lines().skip(1).map_while(Result::ok);
+                found.extend(rows.map_while(|row| parse_row(&row, TCP)));
+            }
+        }
+        found
+    }
+}
+
 /// Returns the socket in a table's row, if it is a listener.
 fn parse_row(row: &str, protocol: Protocol) -> Option<Listener> {
     let mut columns = row.split_ascii_whitespace();
@@ -186,48 +210,21 @@ fn parse_row(row: &str, protocol: Protocol) -> Option<Listener> {
     Some(Listener { inode: columns.nth(5)?.parse().ok()?, address, device: None })
 }
 
-/// Looks for the loopback address on which a starting program listens.
-///
-/// The program sees that address as its client's, so all instances must get the same one. IPv6 is
-/// for programs that listen only there. It is tried only if the previous attempt saw a listener,
-/// or a program that opens both families between two connections would get it by chance.
-#[derive(Default)]
-pub(crate) struct AddressSearch {
-    has_seen_listener: bool,
-}
-
-impl AddressSearch {
-    pub(crate) async fn attempt(&mut self, port: u16) -> Option<SocketAddr> {
-        let ipv4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if TcpStream::connect(ipv4).await.is_ok() {
-            return Some(ipv4);
-        }
-        let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
-        if self.has_seen_listener && TcpStream::connect(ipv6).await.is_ok() {
-            return Some(ipv6);
-        }
-        self.has_seen_listener = !list(TCP, Some(port)).is_empty();
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::net::{TcpListener, UdpSocket};
 
-    #[tokio::test]
-    async fn ipv6_is_chosen_only_if_ipv4_stays_closed() {
-        let claim = crate::program::Port::claim().unwrap();
-        let port = claim.number();
-        let mut search = AddressSearch::default();
-        assert_eq!(search.attempt(port).await, None);
-        // The machine may lack IPv6.
-        let Ok(ipv6) = TcpListener::bind((Ipv6Addr::LOCALHOST, port)) else { return };
-        assert_eq!(search.attempt(port).await, None);
-        assert_eq!(search.attempt(port).await, ipv6.local_addr().ok());
-        let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-        assert_eq!(search.attempt(port).await, ipv4.local_addr().ok());
+    #[test]
+    fn open_tables_show_each_later_listener_without_a_connection() {
+        let tables = SocketTables::open().unwrap();
+        for _round in 0..2 {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            assert!(tables.listeners().iter().any(|found| found.address == address));
+            listener.set_nonblocking(true).unwrap();
+            assert!(listener.accept().is_err());
+        }
     }
 
     #[test]

@@ -16,19 +16,21 @@
 //! | `confinement` | derives a plan's sandbox and variables, and checks the machine |
 //! | [`versions`] | stores its code by hash, with roots, images and variables |
 //! | `store_folder` | holds versions and states, and what is unfinished or damaged |
-//! | `plan`, `port`, `error` | say what to run, where it listens, and why it does not run |
+//! | `plan`, `address`, `port`, `error` | say what to run, where it listens, and why it fails |
 //! | `sandbox` | limits what it can reach, and runs the processes around it |
 //! | `tracer` | answers its system calls with agreed values |
 //! | `clock_file`, `preload`, `request_starts` | give it those values without the tracer |
 //! | `timer_file` | tells the tracer the time, and which timer fires |
 //! | `messages`, `image_parts`, `owners`, `exceptions` | what sandbox and tracer are told |
 //! | `rules` | names the rules under which a version runs |
+//! | `subnet` | has the names and addresses in its own network |
 //! | `notices` | what the tracer tells operators |
 //! | `threads` | finds out whether it rests |
 //! | `descendants`, `exits`, `process_status` | find, kill and examine its processes |
 //! | `files` | recreates its folder, and lists, hashes and copies files |
 //! | `edition` | lists all differences between editions |
 
+mod address;
 mod clock_file;
 mod confinement;
 mod descendants;
@@ -52,6 +54,7 @@ mod running;
 pub(crate) mod sandbox;
 pub mod states;
 mod store_folder;
+mod subnet;
 mod system;
 mod threads;
 mod timer_file;
@@ -60,12 +63,13 @@ mod tracer;
 pub mod versions;
 
 pub use crate::text::{parse_digest, quote_for_shell};
+pub use address::InstanceAddress;
 pub use descendants::parent_of;
 pub use error::{ProgramError, ScriptFailure};
 pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use files::{FilesError, check_implied_folder, remove_written};
 pub use image_parts::FURTHER_FOLDER;
-pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard};
+pub use notices::{CALLS_UNDETECTED, MissingPorts, Notice, NoticeBoard, OUTSIDE_CALL};
 pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};
 pub use port::Port;
 pub use rules::{

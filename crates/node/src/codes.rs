@@ -266,7 +266,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The program's version runs with a mechanism (`--agree`) that this kernel, container or \
          service manager forbids. Without it the instance would answer differently, so it does \
          not start. The message names the remedy. Or create the chain with fewer mechanisms, as \
-         in `--agree trace` or `--agree none`.";
+         in `--agree trace` or `--agree none`. From edition 5 on, `namespaces` also needs \
+         network namespaces, a writable /proc/sys/net, and the modules `veth` and `bridge`.";
     "read-route-writes":
         "A request to one of `read_routes` changed the program's later answers, for example by \
          counting visits or drawing from a random generator. The log is not affected, but this \
@@ -353,7 +354,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          times that, every instance would have been restored. Make the request faster, raise the \
          timeout, or name it in `read_routes` if it changes nothing.";
     "program-old-edition":
-        "This version of the program has an edition before 5. Clients can then compute \
+        "This version of the program has an edition before 5. Every user of the machine can then \
+         reach it and its databases, each instance repeats its outside calls, clients can compute \
          Quorate-Seed, responses lose headers that are not ASCII, and no proxy header says that a \
          client is distant. Before edition 4, checkpoints can keep a save that was cut short, or \
          the files of a server that has crashed. Before edition 3, they also lose files named \
@@ -405,11 +407,17 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          instances, and its expiry checks can differ in a replay. Build it with one of those \
          versions, and without -pgo or -gcflags.";
     "program-outside-call":
-        "The program opened a TCP connection to another service. Every instance makes that call, \
-         and makes it again in each replay and audit. So a payment is repeated, and a response \
-         that has changed stops the replay. Switch the call off, or refuse it by adding `offline` \
-         to --agree. If the program starts that server itself, name its port with --own-port. The \
-         warning stays until another version is deployed.";
+        "The program tried to call another service, or looked up its name. With `namespaces` and \
+         edition 5, that fails at once: switch the call off, add the server with --with, or move \
+         the call to an outbox. `localhost` is then the calling image, so use the other's name. \
+         Otherwise every instance makes the call, and makes it again in each replay and audit. So a \
+         payment is repeated, and a response that has changed stops the replay. Raise the edition, \
+         or add `offline` to --agree. The warning stays until another version is deployed.";
+    "program-port-closed":
+        "A further image has not opened all the TCP ports that it exposes, or only on its \
+         loopback. Each start then waits until the instance has rested for 45 s. Name the ports \
+         that the program needs, as in `--service-port db=5433`. Other images reach only a server \
+         that listens on 0.0.0.0.";
     "deploy-untested":
         "This replica could not rehearse the switch on a copy of the data, so it has cast no vote. \
          The message names the cause, such as a full disk, or a systemd unit without `net` in \

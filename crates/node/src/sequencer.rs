@@ -38,9 +38,7 @@ use links::{LinkParts, Links};
 use quorate_config::{SequencerConfig, SequencerProgram};
 use quorate_crypto::{KeyLock, SecretKey};
 use quorate_gateway::{GatewayConfig, Limits, SequencerGateway, serve_sequencer_operations};
-use quorate_host::{
-    HostEvent, SequencerHost, agreed::read_program_secret, program::KernelFeatures,
-};
+use quorate_host::{HostEvent, SequencerHost, agreed::read_program_secret};
 use quorate_rollup::{
     execute::Executor,
     node::{NodeInput, NodeSettings, SequencerNode},
@@ -205,9 +203,7 @@ fn executor(
     let name = &config.policy.origin().name;
     match (&config.program, service) {
         (Some(SequencerProgram { plan, rules, .. }), _) => {
-            let sandbox = KernelFeatures::get()
-                .and_then(|kernel| Ok(Some(kernel.status(&plan.exceptions.with_environment()?))));
-            check_confinement(sandbox, name, "sequencer")?;
+            check_confinement(plan.sandbox_status(None).map(Some), name, "sequencer")?;
             Ok(Executor::for_program(rules.coverage.clone(), name).under(&config.policy))
         }
         (None, Some(service)) => Ok(Executor::new(service, name).under(&config.policy)),

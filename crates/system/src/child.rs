@@ -67,17 +67,22 @@ pub struct Child {
 impl Child {
     /// Starts the process.
     pub fn start(command: &mut Command, restart: Restart) -> io::Result<Self> {
-        Self::spawn(command.kill_on_drop(true), restart)
+        Self::spawn(command.stdin(Stdio::piped()).kill_on_drop(true), restart)
+    }
+
+    /// Starts a process that never restarts, with this standard input instead of a pipe.
+    pub fn start_with_input(mut command: Command, input: Stdio) -> io::Result<Self> {
+        Self::spawn(command.stdin(input).kill_on_drop(true), Restart::NEVER)
     }
 
     /// Starts a guard: a process that stops its own children when its standard input closes.
     /// Dropping the value only closes that input, because a killed guard could stop nothing.
     pub fn start_guard(command: &mut Command) -> io::Result<Self> {
-        Self::spawn(command.kill_on_drop(false), Restart::NEVER)
+        Self::spawn(command.stdin(Stdio::piped()).kill_on_drop(false), Restart::NEVER)
     }
 
     fn spawn(command: &mut Command, restart: Restart) -> io::Result<Self> {
-        let mut process = command.stdin(Stdio::piped()).process_group(0).spawn()?;
+        let mut process = command.process_group(0).spawn()?;
         let (pid, stdin) = (process.id().unwrap_or(0), process.stdin.take());
         Ok(Self { process, pid, stdin, restart, is_reaped: false, restart_at: None })
     }

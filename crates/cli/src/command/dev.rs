@@ -238,6 +238,7 @@ impl Dev {
     fn create(&self, dir: &Path, program: &Program, console: &Console) -> Result<(), Failure> {
         let mut spec = self.outbox.apply_to(self.program.cluster_spec(Some(Path::new(".")))?);
         spec.iter_mut().try_for_each(|it| setup::drop_missing_mechanisms(it, console))?;
+        spec.iter().try_for_each(setup::check_network)?;
         let plan = ClusterPlan {
             replicas: self.replicas.unwrap_or_else(|| self.replicas_min()),
             dir: dir.to_owned(),

@@ -38,7 +38,9 @@ use crate::{
     files::{load_config, load_sequencer},
     notices::note_if_untraced,
     runtime::{block_on, exit_at_next_signal, stop_signal},
-    setup::{ProgramArguments, check_root, drop_missing_mechanisms, warn_of_ignored},
+    setup::{
+        ProgramArguments, check_network, check_root, drop_missing_mechanisms, warn_of_ignored,
+    },
 };
 use instances::Service;
 use quorate_host::{
@@ -131,6 +133,7 @@ impl Determinism {
         let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());
         if let Service::Managed(spec) = &mut settings.service {
             check_root(spec).and_then(|()| drop_missing_mechanisms(spec, console))?;
+            check_network(spec)?;
             note_if_untraced(spec.rules().has(Mechanism::Trace), console);
         }
         if let Some(path) = &self.record {

@@ -129,9 +129,8 @@ impl Join {
             console.warning("erase-deadline-differs", &warning);
         }
         let rules = Profile::of_names(&config.file().instance.agree).unwrap_or_default();
-        for error in
-            rules.mechanisms.iter().filter_map(|mechanism| mechanism.check_for(&rules).err())
-        {
+        let checks = rules.mechanisms.iter().map(|mechanism| mechanism.check_for(&rules));
+        for error in checks.chain([rules.check_own_network()]).filter_map(Result::err) {
             console.warning(error.code(), &error.to_string());
         }
         let me = config.me();

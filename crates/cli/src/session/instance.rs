@@ -130,7 +130,7 @@ impl TierInstance {
         let mut program = Program::new(plan);
         loop {
             let attempt = async {
-                let reason = match program.restart().await {
+                let reason = match restart_on_machine(&mut program).await {
                     Ok(endpoint) => {
                         let _ = events.send(InstanceEvent::Started(id, endpoint)).await;
                         tokio::select! {
@@ -154,6 +154,15 @@ impl TierInstance {
         }
         program.stop().await;
     }
+}
+
+/// Restarts a program that has a gate, and so shares the machine's network.
+pub(super) async fn restart_on_machine(program: &mut Program) -> Result<Endpoint, ProgramError> {
+    let address = program.restart().await?;
+    address.on_machine().cloned().ok_or_else(|| ProgramError::Start {
+        command: address.to_string(),
+        reason: "the URL of its gate has no port".to_owned(),
+    })
 }
 
 /// Plans one process that uses the database URL `url` and the private folder `home`.

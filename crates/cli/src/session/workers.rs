@@ -2,7 +2,7 @@
 
 use super::{
     BODY_BYTES_MAX, RelayPlan, SessionLimits,
-    instance::{Blocked, ExitReason, InstanceEvent, plan},
+    instance::{Blocked, ExitReason, InstanceEvent, plan, restart_on_machine},
     open_relay,
 };
 use crate::Failure;
@@ -149,7 +149,7 @@ async fn run(
 ) {
     let attempts = async {
         loop {
-            let reason = match program.restart().await {
+            let reason = match restart_on_machine(&mut program).await {
                 Ok(endpoint) => {
                     report(None);
                     serve(&mut program, &endpoint, &mut commands).await

@@ -13,12 +13,13 @@ const BODY_RULES: &str = "--replace-text or --replace-json";
 #[derive(clap::Args)]
 pub(crate) struct AgreementArguments {
     /// How instances get equal surroundings. `trace`: time, randomness, the port and file
-    /// attributes, in any language. `namespaces`: process ids, paths and the host name.
+    /// attributes, in any language. `namespaces`: process ids, paths, the host name, and a
+    /// network that only the replica can enter, and that nothing leaves.
     /// `settle`: a request waits for the last one's background work. `timers`: all clocks and
     /// timers follow the log, which includes `settle` and `offline`.
     /// `java`: Java's generators and sets. `go`: Go's expiry checks and maps.
     /// `fixed-addresses`: memory addresses, which makes exploits easier. `offline`: no TCP
-    /// connections to other services [default: trace,namespaces; `deploy` keeps the running
+    /// connections to other services, even without that network [default: trace,namespaces; `deploy` keeps the running
     /// version's]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "program")]
     #[arg(ignore_case = true)]
@@ -31,9 +32,9 @@ pub(crate) struct AgreementArguments {
     #[arg(long, value_name = "N", requires = "program")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Profile::NEWEST.edition)))]
     pub(crate) edition: Option<u8>,
-    /// A loopback port of a server that the program starts, such as its database. Connections to it
-    /// never reach a server of the machine. It may be repeated; 0 names none [default: none;
-    /// `deploy` keeps the running version's]
+    /// Only for a program without a network of its own: a loopback port of a server that it starts.
+    /// Connections to it never reach a server of the machine. It may be repeated; 0 names none
+    /// [default: none; `deploy` keeps the running version's]
     #[arg(long, value_name = "PORT", requires = "program")]
     own_port: Vec<u16>,
     /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
@@ -145,6 +146,11 @@ pub(crate) fn drop_missing_mechanisms(
         }
     }
     check_rules(spec)
+}
+
+/// Refuses a program whose network this machine cannot make. Without one, it would be exposed.
+pub(crate) fn check_network(spec: &ProgramSpec) -> Result<(), Failure> {
+    spec.rules().check_own_network().map_err(|error| Failure::failed(error.code(), error))
 }
 
 pub(super) fn check_rules(spec: &ProgramSpec) -> Result<(), Failure> {

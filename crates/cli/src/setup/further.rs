@@ -3,9 +3,9 @@
 use super::dumps::split_name;
 use quorate_config::init::FurtherSpec;
 use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules, ProfileChange};
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, num::NonZeroU16, path::Path};
 
-/// What `--with`, `--with-run` and `--volume NAME=` ask for.
+/// What `--with`, `--with-run`, `--volume NAME=` and `--service-port NAME=` ask for.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AskedImages {
     pub(crate) rules: Vec<FurtherImage>,
@@ -23,9 +23,13 @@ fn split<'a>(option: &str, text: &'a str) -> Result<(String, &'a str), FilesErro
     Ok((name, value))
 }
 
-/// Whether a value of `--volume` is for a further image.
-pub(super) fn is_named(volume: &str) -> bool {
-    !split_name(volume).0.is_empty()
+/// Reads one port of `--service-port`.
+pub(super) fn parse_port(text: &str) -> Result<u16, FilesError> {
+    text.trim().parse().map(NonZeroU16::get).map_err(|_| {
+        FilesError::Options(format!(
+            "--service-port takes PORT or NAME=PORT,PORT, each from 1 to 65535, and not {text:?}"
+        ))
+    })
 }
 
 impl AskedImages {
@@ -55,12 +59,25 @@ impl AskedImages {
             FurtherImage::named_in(&mut asked.rules, &name).run =
                 Some(FurtherImage::split_run(run)?);
         }
-        for text in volumes.iter().filter(|volume| is_named(volume)) {
+        for text in volumes {
             let (name, path) = split("--volume", text)?;
             let path = ImageRules::plain_volume(path).map_err(FilesError::Options)?;
             FurtherImage::named_in(&mut asked.rules, &name).volumes.insert(path);
         }
         Ok(asked)
+    }
+
+    /// Adds the values of `--service-port NAME=`.
+    pub(super) fn with_ports(mut self, values: &[String]) -> Result<Self, FilesError> {
+        for text in values {
+            let (name, list) = split("--service-port", text)?;
+            let ports =
+                FurtherImage::named_in(&mut self.rules, &name).ports.get_or_insert_default();
+            for port in list.split_terminator(',') {
+                ports.insert(parse_port(port)?);
+            }
+        }
+        Ok(self)
     }
 
     /// Returns the images of a first version.
@@ -78,6 +95,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_ports_of_an_image_add_up_and_an_empty_list_returns_to_its_own() {
+        let ports = |values: &str| {
+            let values = Vec::from_iter(values.split('+').map(str::to_owned));
+            AskedImages::default().with_ports(&values).map(|mut asked| asked.rules.remove(0).ports)
+        };
+        assert_eq!(ports("DB=81, 80+db=82"), Ok(Some([80, 81, 82].into())));
+        assert_eq!(ports("db="), Ok(Some([].into())));
+        for invalid in ["db=0", "db=65536", "db=80/tcp", "db=80,,81"] {
+            assert!(ports(invalid).unwrap_err().to_string().contains("from 1 to 65535"));
+        }
+    }
+
+    #[test]
     fn each_option_needs_the_name_of_one_image() {
         for ([with, run, volume], refusal) in [
             (["postgres.tar", "", ""], "--with needs a name"),
@@ -86,7 +116,7 @@ mod tests {
             (["db=missing.tar", "", ""], "no such file"),
             (["", "db=postgres", ""], "no image is named \"db\""),
             (["", "db=a;b", ""], "--with-run"),
-            (["", "", "/a=b bd=/data"], "no image is named \"bd\""),
+            (["", "", "bd=/data"], "no image is named \"bd\""),
             (["", "", "db=data"], "such as /data"),
         ] {
             let [with, runs, volumes] = [with, run, volume]

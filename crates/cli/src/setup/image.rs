@@ -1,16 +1,23 @@
 //! The options that name a container image, and what a version adds to it.
 
-use super::further::{self, AskedImages};
+use super::{
+    dumps::split_name,
+    further::{self, AskedImages},
+};
 use crate::{Console, Failure};
 use quorate_config::init::ImageSpec;
-use quorate_host::program::{FilesError, Image, ImageRules};
-use std::{path::PathBuf, sync::OnceLock};
+use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules};
+use std::{
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
 
 #[derive(clap::Args)]
 pub(crate) struct ImageArguments {
     /// A container image, as `docker save` writes it. It brings its command, its port and its
-    /// volumes, which hold the state. FILE@sha256:HEX also checks its ID. --run replaces its CMD
-    #[arg(long, value_name = "FILE", conflicts_with = "root")]
+    /// volumes, which hold the state. FILE@sha256:HEX also checks its ID. --run replaces its CMD.
+    /// NAME is its host name, which `deploy` keeps; `none` removes that
+    #[arg(long, value_name = "[NAME=]FILE", conflicts_with = "root")]
     image: Option<PathBuf>,
     /// A further image, such as a database, which the program reaches at the host NAME. It may be
     /// repeated, in the order of their start. `deploy` keeps them, and NAME=none removes one
@@ -23,11 +30,11 @@ pub(crate) struct ImageArguments {
     /// `none` allows an image without any. `deploy` keeps the running version's too
     #[arg(long, value_name = "[NAME=]PATH", requires = "image")]
     volume: Vec<String>,
-    /// The port on which the image serves HTTP [default: the one that it exposes; `deploy` keeps a
-    /// named one]
-    #[arg(long, value_name = "PORT", requires = "image")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
-    service_port: Option<u16>,
+    /// The port on which the image serves HTTP. NAME=PORT,PORT names those that a further image
+    /// opens, for which its start waits. It may be repeated [default: those that each exposes;
+    /// `deploy` keeps named ones, and NAME= alone ends that]
+    #[arg(long, value_name = "[NAME=]PORT", requires = "image")]
+    service_port: Vec<String>,
     /// The user as which the image starts, as for `docker run`. `none` returns to the image's own
     /// [default: that one; `deploy` keeps a named one]
     #[arg(long, value_name = "USER[:GROUP]", requires = "image")]
@@ -52,24 +59,64 @@ impl ImageArguments {
         self.image.is_some()
     }
 
+    /// Splits `--image` into a name and a path. A file's own name may have a `=`.
+    fn name_and_path(&self) -> Option<(Option<String>, &Path)> {
+        let path = self.image.as_deref()?;
+        let text = path.to_str().unwrap_or_default();
+        let is_file = Path::new(text.split("@sha256:").next().unwrap_or(text)).exists();
+        match split_name(text) {
+            (name, rest) if !name.is_empty() && !is_file => Some((Some(name), Path::new(rest))),
+            _ => Some((None, path)),
+        }
+    }
+
+    /// Splits the values of an option into those for the program's own image, without its name, and
+    /// those for further images.
+    fn divide(&self, values: &[String]) -> (Vec<String>, Vec<String>) {
+        let own_name = self.name_and_path().and_then(|(name, _path)| name);
+        let (mut own, mut further) = (Vec::new(), Vec::new());
+        for text in values {
+            match split_name(text) {
+                (name, value) if name.is_empty() || Some(&name) == own_name.as_ref() => {
+                    own.push(value.to_owned());
+                }
+                _ => further.push(text.clone()),
+            }
+        }
+        (own, further)
+    }
+
     /// Returns the further images that a deployment asks for.
     pub(crate) fn further(&self) -> Result<&AskedImages, Failure> {
-        let read = || AskedImages::read(&self.with, &self.with_run, &self.volume);
+        let read = || {
+            let (_own, volumes) = self.divide(&self.volume);
+            let (_own, ports) = self.divide(&self.service_port);
+            AskedImages::read(&self.with, &self.with_run, &volumes)?.with_ports(&ports)
+        };
         self.further.get_or_init(read).as_ref().map_err(|error| refusal(error.clone()))
     }
 
-    /// Returns the values of `--volume` that are for the program's own image.
     fn own_volumes(&self) -> Vec<String> {
-        self.volume.iter().filter(|volume| !further::is_named(volume)).cloned().collect()
+        self.divide(&self.volume).0
+    }
+
+    fn own_port(&self) -> Result<Option<u16>, Failure> {
+        match &self.divide(&self.service_port).0[..] {
+            [] => Ok(None),
+            [text] => further::parse_port(text).map(Some).map_err(refusal),
+            _ => Err(options_refusal("--service-port names two ports for requests".to_owned())),
+        }
     }
 
     /// Returns the image, with the rules that a deployment asks for.
     pub(crate) fn asked(&self) -> Result<Option<(&Image, ImageRules)>, Failure> {
-        let Some(path) = &self.image else { return Ok(None) };
+        let Some((name, path)) = self.name_and_path() else { return Ok(None) };
+        name.iter().try_for_each(|name| FurtherImage::check_name(name)).map_err(options_refusal)?;
+        let port = self.own_port()?;
         let image = self.read.get_or_init(|| Image::read(path)).as_ref();
         let image = image.map_err(|error| refusal(error.clone()))?;
-        let rules = ImageRules::asked(image, self.service_port, &self.own_volumes());
-        Ok(Some((image, ImageRules { user: self.user.clone(), ..rules.map_err(options_refusal)? })))
+        let rules = ImageRules::asked(image, port, &self.own_volumes()).map_err(options_refusal)?;
+        Ok(Some((image, ImageRules { user: self.user.clone(), name, ..rules })))
     }
 
     /// Warns of volumes that may not mean what they seem to. A refusal is left to the command.
@@ -97,12 +144,13 @@ impl ImageArguments {
     }
 
     /// Returns the options besides `--image`, and whether each differs from a first version's.
-    pub(super) fn compare(&self, first: &ImageRules) -> Result<[(&'static str, bool); 3], Failure> {
+    pub(super) fn compare(&self, first: &ImageRules) -> Result<[(&'static str, bool); 4], Failure> {
         let asked = self.spec(None)?.map(|spec| spec.rules).unwrap_or_default();
         Ok([
             ("--volume", !self.own_volumes().is_empty() && asked.volumes != first.volumes),
             ("--user", self.user.is_some() && asked.user != first.user),
-            ("--service-port", self.service_port.is_some() && self.service_port != first.port),
+            ("--service-port", asked.port.is_some() && asked.port != first.port),
+            ("--image NAME=", asked.name.is_some() && asked.name != first.name),
         ])
     }
 }

@@ -2,7 +2,7 @@
 
 use super::refusal;
 use crate::{Console, Failure};
-use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
+use quorate_config::init::{ImageSpec, ProgramSpec};
 use quorate_host::program::{
     EnvFile, FilesError, Image, ImageRules, ProfileChange, RootArchive, check_ports,
     versions::check_files_of_image,
@@ -39,20 +39,20 @@ pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
         (Some(ImageSpec { image, rules, .. }), _) => {
             let check_files = |files| check_files_of_image(files, !spec.further.is_empty());
             spec.files.as_deref().map_or(Ok(()), check_files).map_err(refusal)?;
-            check_images(image, rules, &spec.further).map_err(refusal)
+            check_images(image, rules, spec).map_err(refusal)
         }
         (None, Some(root)) => root.check_processor().map_err(refusal),
         (None, None) => Ok(()),
     }
 }
 
-fn check_images(
-    own: &Image,
-    rules: &ImageRules,
-    further: &[FurtherSpec],
-) -> Result<(), FilesError> {
+fn check_images(own: &Image, rules: &ImageRules, program: &ProgramSpec) -> Result<(), FilesError> {
     own.check(rules)?;
+    let further = &program.further;
     further.iter().try_for_each(|spec| spec.rules.check_start(&spec.image))?;
+    if program.rules().has_own_network() {
+        return Ok(());
+    }
     let exposed = further.iter().map(|spec| (&*spec.rules.name, spec.image.config.exposed_ports()));
     check_ports(own.port(rules)?, exposed)
 }

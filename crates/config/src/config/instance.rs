@@ -8,10 +8,11 @@ use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
     program::{
-        Allowance, FurtherImage, FurtherInputs, KernelFeatures, Profile, ProgramPlan, Readiness,
-        SandboxExceptions, Saving, SecretFolders,
+        Allowance, FurtherImage, FurtherInputs, Profile, ProgramPlan, Readiness, SandboxExceptions,
+        Saving, SecretFolders,
     },
 };
+use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -285,10 +286,10 @@ pub struct InstancePlan {
 }
 
 impl Config {
-    /// Returns what the program's sandbox enforces, or `None` if the replica runs no program.
-    pub fn sandbox(&self) -> io::Result<Option<SandboxStatus>> {
-        let Some(plan) = self.program() else { return Ok(None) };
-        Ok(Some(KernelFeatures::get()?.status(&plan.exceptions.with_environment()?)))
+    /// Returns what the sandbox enforces for a version, or else for the first. Returns `None` if the
+    /// replica runs no program.
+    pub fn sandbox(&self, version: Option<Digest>) -> io::Result<Option<SandboxStatus>> {
+        self.program().map(|plan| plan.sandbox_status(version)).transpose()
     }
 }
 

@@ -4,6 +4,7 @@ use super::{
     instance::NoAnswer,
     timed::{SocketWatch, Transport},
 };
+use crate::program::InstanceAddress;
 use bytes::{Bytes, BytesMut};
 use http::{Method, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
@@ -12,7 +13,7 @@ use hyper::{
     client::conn::http1::{Builder, SendRequest},
 };
 use hyper_util::rt::TokioIo;
-use quorate_client::{Endpoint, Url};
+use quorate_client::Url;
 use std::{error::Error, time::Duration};
 use tokio::{
     net::TcpStream,
@@ -42,7 +43,7 @@ impl Connection {
     /// Returns the old connection if it is reusable, and otherwise opens a new one.
     pub(crate) async fn reuse_or_open(
         old: Option<Self>,
-        endpoint: &Endpoint,
+        address: &InstanceAddress,
         deadline: Instant,
     ) -> Result<Self, NoAnswer> {
         // Lets the connection's task notice whether the instance has closed it.
@@ -50,7 +51,7 @@ impl Connection {
         if let Some(connection) = old.filter(|connection| connection.is_reusable()) {
             return Ok(connection);
         }
-        let opened = timeout_at(deadline, Self::open(endpoint)).await;
+        let opened = timeout_at(deadline, Self::open(address)).await;
         opened.unwrap_or_else(|_| Err("connecting timed out".into())).map_err(NoAnswer::Unreachable)
     }
 
@@ -63,7 +64,7 @@ impl Connection {
     /// has fired by now or not, so real time must not decide.
     pub(super) async fn reuse_or_open_timed(
         old: Option<(Self, Transport)>,
-        endpoint: &Endpoint,
+        address: &InstanceAddress,
         deadline: Instant,
     ) -> Result<(Self, Transport), NoAnswer> {
         if let Some((connection, transport)) = old
@@ -73,12 +74,12 @@ impl Connection {
         {
             return Ok((connection, transport));
         }
-        let opened = timeout_at(deadline, Self::open_timed(endpoint)).await;
+        let opened = timeout_at(deadline, Self::open_timed(address)).await;
         opened.unwrap_or_else(|_| Err("connecting timed out".into())).map_err(NoAnswer::Unreachable)
     }
 
-    async fn open_timed(endpoint: &Endpoint) -> Result<(Self, Transport), String> {
-        let socket = connect(endpoint).await?;
+    async fn open_timed(address: &InstanceAddress) -> Result<(Self, Transport), String> {
+        let socket = connect(address).await?;
         let (socket, watch) = SocketWatch::begin(socket).map_err(|error| error.to_string())?;
         let handshake = Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(TokioIo::new(socket));
         let (sender, work) = handshake.await.map_err(|error| root_cause(&error))?;
@@ -86,8 +87,8 @@ impl Connection {
         Ok((connection, Transport::new(Box::pin(work), watch)))
     }
 
-    async fn open(endpoint: &Endpoint) -> Result<Self, String> {
-        let socket = connect(endpoint).await?;
+    async fn open(address: &InstanceAddress) -> Result<Self, String> {
+        let socket = connect(address).await?;
         let (mut sender, connection) = Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .handshake(TokioIo::new(socket))
@@ -123,8 +124,8 @@ impl Connection {
     }
 }
 
-async fn connect(endpoint: &Endpoint) -> Result<TcpStream, String> {
-    let socket = TcpStream::connect(endpoint.address()).await.map_err(|error| error.to_string())?;
+async fn connect(address: &InstanceAddress) -> Result<TcpStream, String> {
+    let socket = address.connect().await.map_err(|error| error.to_string())?;
     socket.set_nodelay(true).map_err(|error| error.to_string())?;
     Ok(socket)
 }
@@ -169,7 +170,8 @@ pub(crate) async fn send(
     }
     let to_error = |error: http::Error| NoAnswer::Unreachable(error.to_string());
     let request = request.method(method).body(Full::new(body)).map_err(to_error)?;
-    let mut connection = Connection::open(&url.endpoint).await.map_err(NoAnswer::Unreachable)?;
+    let address = url.endpoint.clone().into();
+    let mut connection = Connection::open(&address).await.map_err(NoAnswer::Unreachable)?;
     let response = connection.send_first(request).await?;
     Ok((connection, response))
 }

@@ -9,9 +9,9 @@ use super::{
     connection::{Connection, Request, read_body},
     instance::NoAnswer,
 };
+use crate::program::InstanceAddress;
 use bytes::Bytes;
 use http::response::Parts;
-use quorate_client::Endpoint;
 use std::{
     pin::Pin,
     sync::{
@@ -56,7 +56,7 @@ impl InFlightRequest {
     /// Sends a request. Reconnects if the connection was closed before anything was written.
     pub(crate) fn start(
         mut connection: Connection,
-        endpoint: Endpoint,
+        address: InstanceAddress,
         request: Request,
         codings: CodingRules,
         bytes_max: usize,
@@ -69,7 +69,7 @@ impl InFlightRequest {
                 Ok(response) => response,
                 // Nothing was written, so the instance cannot get the request twice.
                 Err(unsent) => {
-                    connection = Connection::reuse_or_open(None, &endpoint, deadline).await?;
+                    connection = Connection::reuse_or_open(None, &address, deadline).await?;
                     connection.send_first(unsent).await?
                 }
             };

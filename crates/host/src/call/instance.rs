@@ -18,12 +18,11 @@ use super::{
 use crate::{
     LaterEpochs, json,
     listener::{Listener, listeners_at},
-    program::{Pace, Program, Timeline, VersionRules},
+    program::{InstanceAddress, Pace, Program, Timeline, VersionRules},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
-use quorate_client::Endpoint;
 use quorate_gateway::{is_internal_path, may_reach_internal_path};
 use quorate_proof::{ChainRules, Coverage, Hardening, PublicUrl, passing, public_url::FORWARDED};
 use quorate_types::{Call, Request, Response};
@@ -139,7 +138,7 @@ impl From<hyper::Error> for NoAnswer {
 /// The HTTP client for this replica's instance of the service.
 #[derive(Debug)]
 pub struct ServiceInstance {
-    endpoint: Endpoint,
+    address: InstanceAddress,
     rules: CallRules,
     /// A body that is one byte too long. It replaces every body that is too long.
     too_long: Bytes,
@@ -155,10 +154,10 @@ pub struct ServiceInstance {
 impl ServiceInstance {
     /// Creates a client. It connects at the first call.
     #[must_use]
-    pub fn new(endpoint: Endpoint, rules: CallRules) -> Self {
+    pub fn new(address: impl Into<InstanceAddress>, rules: CallRules) -> Self {
         let too_long = vec![0; rules.body_max.saturating_add(1)].into();
         Self {
-            endpoint,
+            address: address.into(),
             rules,
             too_long,
             connection: None,
@@ -173,7 +172,7 @@ impl ServiceInstance {
     /// Returns another client for the same instance.
     pub(crate) fn sibling(&self, program: &Program) -> Self {
         Self {
-            endpoint: self.endpoint.clone(),
+            address: self.address.clone(),
             rules: self.rules.clone(),
             too_long: self.too_long.clone(),
             connection: None,
@@ -268,10 +267,9 @@ impl ServiceInstance {
     }
 
     fn start(&self, connection: Connection, message: Message, end: Instant) -> InFlightRequest {
-        let endpoint = self.endpoint.clone();
         InFlightRequest::start(
             connection,
-            endpoint,
+            self.address.clone(),
             message,
             self.codings(),
             self.rules.body_max,
@@ -284,7 +282,7 @@ impl ServiceInstance {
         // The connection is closed unless it is put back, so a timeout closes it too.
         let connection = self.connection.take();
         let deadline = Instant::now() + timeout;
-        let connection = Connection::reuse_or_open(connection, &self.endpoint, deadline).await?;
+        let connection = Connection::reuse_or_open(connection, &self.address, deadline).await?;
         let mut in_flight = self.start(connection, message, deadline);
         let result = self.overdue.wait(&mut in_flight, timeout).await;
         if is_read && matches!(result, Err(NoAnswer::TimedOut(_))) {
@@ -302,7 +300,7 @@ impl ServiceInstance {
         let old = self.connection.take().zip(self.transport.take());
         let deadline = Instant::now() + timeout;
         let (connection, transport) =
-            Connection::reuse_or_open_timed(old, &self.endpoint, deadline).await?;
+            Connection::reuse_or_open_timed(old, &self.address, deadline).await?;
         let mut in_flight = self.start(connection, message, deadline);
         let mut result = transport.carry(self.overdue.wait(&mut in_flight, timeout), &timers).await;
         match &mut result {
@@ -346,14 +344,15 @@ impl ServiceInstance {
     /// or if the next call would reuse the connection.
     pub(crate) fn listeners(&self) -> Option<Vec<Listener>> {
         let is_connected = self.connection.as_ref().is_some_and(Connection::is_reusable);
-        let found = if is_connected { Vec::new() } else { listeners_at(&self.endpoint) };
+        let endpoint = self.address.on_machine()?;
+        let found = if is_connected { Vec::new() } else { listeners_at(endpoint) };
         if found.is_empty() { None } else { Some(found) }
     }
 
-    /// Sends all further calls to another endpoint.
-    pub(crate) fn set_endpoint(&mut self, endpoint: Endpoint) {
+    /// Sends all further calls to another address.
+    pub(crate) fn set_address(&mut self, address: InstanceAddress) {
         self.disconnect();
-        self.endpoint = endpoint;
+        self.address = address;
     }
 
     /// Closes the connections to the instance.

@@ -384,10 +384,10 @@ impl SequencerInstance {
         let plan = self.states.plan(start, &self.plan);
         self.process = Program::new(plan.ok_or(StateLoss::MissingVersion(start.version))?);
         self.checks.on_start();
-        let endpoint = self.process.restart().await?;
+        let address = self.process.restart().await?;
         self.check_margin()?;
         self.process.set_live(true).await;
-        self.client = Some(ServiceInstance::new(endpoint, self.rules.clone()));
+        self.client = Some(ServiceInstance::new(address, self.rules.clone()));
         Ok(())
     }
 

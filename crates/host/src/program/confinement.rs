@@ -17,9 +17,12 @@ use super::{
     sandbox::{
         Sandbox,
         access::{self, AccessList},
+        network::NetworkPlace,
     },
     versions::{ProgramVersions, image::ImageStart, linked},
 };
+use quorate_gateway::SandboxStatus;
+use quorate_types::Digest;
 use std::{
     env, io,
     path::{PathBuf, absolute},
@@ -27,15 +30,16 @@ use std::{
 use tracing::warn;
 
 impl Sandbox {
-    /// Returns the sandbox for a program that will listen on `ports`, or `None` without Landlock.
+    /// Returns the sandbox for a program with these claimed ports, or `None` without Landlock.
     pub(super) fn of(
         plan: &ProgramPlan,
-        ports: &ProgramPorts,
+        ports: Option<&ProgramPorts>,
+        network: Option<NetworkPlace>,
         image: Option<&ImageStart>,
     ) -> io::Result<Option<Self>> {
         let kernel = KernelFeatures::get()?;
         let exceptions = plan.exceptions.with_environment()?;
-        kernel.warn_once(&exceptions);
+        kernel.warn_once(&exceptions, plan.behaviour().has_own_network);
         // A socket may be created later, so this is not an error.
         for path in exceptions.open.iter().filter(|path| !path.exists()) {
             warn!(path = %path.display(), "a path in `open` does not exist");
@@ -53,8 +57,9 @@ impl Sandbox {
         Ok(Some(Self {
             kernel: kernel.clone().requiring_pids(sandbox.is_equal),
             closed_ports: plan.closed_ports.clone(),
-            ports: [ports.spares(), vec![ports.main.number()], ports.own_exposed.clone()].concat(),
-            exposed_ports: ports.exposed.table().into_values().collect(),
+            ports: ports.iter().flat_map(|ports| ports.own()).collect(),
+            exposed_ports: ports.iter().flat_map(|it| it.exposed.table().into_values()).collect(),
+            network,
             is_offline: plan.rules().has(Mechanism::Offline) || plan.author == Author::Stranger,
             gate_port: plan.gate_port,
             // The folder of a further image does not lie beside the store.
@@ -75,7 +80,7 @@ impl Sandbox {
         let linked = plan.secret_folders.link_targets(&plan.home)?;
         Ok(Self {
             is_equal: plan.rules().has(Mechanism::Namespaces),
-            behaviour: plan.rules().behaviour(),
+            behaviour: plan.behaviour(),
             home: absolute(&plan.home)?,
             files,
             linked_files: linked_files.filter(|folder| folder.exists()),
@@ -89,8 +94,17 @@ impl Sandbox {
         })
     }
 
-    /// Returns the machine's files and folders that a program may read.
-    pub(super) fn readable(plan: &ProgramPlan) -> io::Result<Vec<PathBuf>> {
-        Ok(AccessList::of(&Self::with_paths(plan)?, plan.line(), |name| env::var_os(name))?.open)
+    /// Returns which of the machine's files and folders a program may read.
+    pub(super) fn access(plan: &ProgramPlan) -> io::Result<AccessList> {
+        AccessList::of(&Self::with_paths(plan)?, plan.line(), |name| env::var_os(name))
+    }
+}
+
+impl ProgramPlan {
+    /// Returns what this machine enforces for a stored version, or else for the plan's own.
+    pub fn sandbox_status(&self, version: Option<Digest>) -> io::Result<SandboxStatus> {
+        let stored = version.and_then(|it| ProgramVersions::beside(&self.home).rules_of(&it));
+        let has_own_network = stored.as_ref().unwrap_or(self.rules()).has_own_network();
+        Ok(KernelFeatures::get()?.status(&self.exceptions.with_environment()?, has_own_network))
     }
 }

@@ -16,6 +16,8 @@ pub(crate) struct Basis {
     /// Whether it has folder preservation, which is older than editions.
     pub(crate) folder: bool,
     pub(crate) image: bool,
+    /// Whether it has the mechanism `namespaces`.
+    pub(crate) namespaces: bool,
 }
 
 /// Which versions have a row of the table.
@@ -27,6 +29,8 @@ enum Since {
     Edition(u8),
     /// Likewise, but only images.
     Images(u8),
+    /// Likewise, but only those with the mechanism `namespaces`.
+    Namespaces(u8),
 }
 
 impl Since {
@@ -35,6 +39,7 @@ impl Since {
             Self::Folder => basis.folder,
             Self::Edition(first) => basis.edition >= first,
             Self::Images(first) => basis.image && basis.edition >= first,
+            Self::Namespaces(first) => basis.namespaces && basis.edition >= first,
         }
     }
 }
@@ -49,7 +54,7 @@ macro_rules! table {
 
         impl Behaviour {
             pub(crate) const fn of(basis: Basis) -> Self {
-                use Since::{Edition, Folder, Images};
+                use Since::{Edition, Folder, Images, Namespaces};
                 Self { $($flag: $since.includes(basis),)* }
             }
         }
@@ -174,14 +179,18 @@ table! {
     has_distant_clients: Edition(5),
     /// Whether a volume that it adds gets the files that the version before it had written there.
     adopts_files: Edition(5),
+    /// Whether it has a network that only its replica can enter, and that nothing leaves.
+    has_own_network: Namespaces(5),
+    /// Whether its requests come from the address of a bridge, and not from the loopback.
+    has_bridge_peer: Images(5),
 }
 
 impl Behaviour {
-    /// The behaviour of a new chain's program without an image.
+    /// The behaviour of a new chain's program without an image or `namespaces`.
     pub(crate) const NEWEST: Self = Self::of_edition(NEWEST);
 
-    /// Returns the behaviour of a program without an image.
+    /// Returns the behaviour of a program without an image or `namespaces`.
     pub(crate) const fn of_edition(edition: u8) -> Self {
-        Self::of(Basis { edition, folder: true, image: false })
+        Self::of(Basis { edition, folder: true, image: false, namespaces: false })
     }
 }

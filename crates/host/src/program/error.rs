@@ -1,6 +1,6 @@
 //! The reasons why a program does not run.
 
-use super::{FilesError, Mechanism, rules::profile::AGREED_DESCRIPTORS};
+use super::{FilesError, Mechanism, MissingPorts, rules::profile::AGREED_DESCRIPTORS};
 use crate::agreed::AgreedError;
 use std::time::Duration;
 use thiserror::Error;
@@ -27,6 +27,16 @@ pub enum ProgramError {
         /// How the system refused it.
         reason: String,
     },
+    /// This machine cannot make its network.
+    #[error(
+        "this machine cannot give the program a network of its own ({0}): allow network \
+         namespaces, as with `net` in a unit's RestrictNamespaces=, leave /proc/sys/net writable, \
+         and run `modprobe -a veth bridge` as root"
+    )]
+    NoNetwork(String),
+    /// The process that holds its network has ended.
+    #[error("this machine has killed the process that holds the program's network")]
+    NetworkLost,
     /// Its edition needs more open files than this hard limit allows.
     #[error(
         "the program needs a limit of {AGREED_DESCRIPTORS} open files, but the hard limit is {0}; \
@@ -73,6 +83,16 @@ pub enum ProgramError {
         port: u16,
         /// Another port on which an image listens.
         image_port: Option<u16>,
+        /// How long the replica waited.
+        after: Duration,
+        /// The last lines of its output.
+        output: String,
+    },
+    /// A further image runs, but other images cannot reach all of its ports.
+    #[error("after {} s, {missing}{}", .after.as_secs(), quote_output(.output))]
+    PortsClosed {
+        /// Those ports.
+        missing: Box<MissingPorts>,
         /// How long the replica waited.
         after: Duration,
         /// The last lines of its output.
@@ -138,12 +158,12 @@ impl ProgramError {
         match self {
             Self::Files(error) => error.code(),
             Self::Agreed(error) => error.code(),
-            Self::Missing { .. } => "program-mechanism-missing",
+            Self::Missing { .. } | Self::NoNetwork(_) => "program-mechanism-missing",
             Self::FewDescriptors(_) => "descriptors-few",
             Self::Start { .. } => "program-start",
-            Self::Ended { .. } => "program-ended",
+            Self::Ended { .. } | Self::NetworkLost => "program-ended",
             Self::Script { .. } => "dump-failed",
-            Self::NotListening { .. } => "program-not-listening",
+            Self::NotListening { .. } | Self::PortsClosed { .. } => "program-not-listening",
             Self::NotReady { .. } => "program-not-ready",
         }
     }

@@ -39,7 +39,7 @@ pub(crate) struct ImageFolders {
     pub(crate) volumes: Vec<Volume>,
     /// The names of the version's further images.
     pub(crate) hosts: Vec<String>,
-    /// A further image's own name. MariaDB's entrypoint deletes its root on a host `localhost`.
+    /// Its own name, if it has one. MariaDB's entrypoint deletes its root on a host `localhost`.
     pub(crate) host_name: Option<String>,
     /// Whether its `work` holds the states of those.
     pub(crate) holds_further: bool,

@@ -1,6 +1,6 @@
 //! What a replica tells the guard and the tracer.
 
-use super::rules::user::ImageUser;
+use super::{rules::user::ImageUser, subnet::Subnet};
 use crate::program::edition::Behaviour;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, UnixMillis};
@@ -25,6 +25,11 @@ pub(crate) struct TracedProgram {
     pub(crate) own_ports: BTreeSet<u16>,
     /// The real ports behind those that further images expose.
     pub(crate) exposed_ports: BTreeMap<u16, u16>,
+    /// In a network of its own: its images, the ports on which this one is expected to listen, and
+    /// those of the others.
+    pub(crate) subnet: Option<Subnet>,
+    pub(crate) expected_ports: Vec<u16>,
+    pub(crate) other_ports: BTreeMap<u16, String>,
     /// Whether the guard closes its pipe before any client can notice the program's end.
     pub(crate) announces_end: bool,
     pub(crate) gate_port: Option<u16>,

@@ -3,6 +3,10 @@
 //! The tracer prints each notice as a marked line into the program's output. A program can print
 //! such lines too, so they cause only warnings and suggestions.
 
+pub(super) mod network;
+
+pub use network::MissingPorts;
+
 use quorate_gateway::{Audience, ProgramWarning};
 use quorate_system::locked;
 use std::{
@@ -45,6 +49,8 @@ const LONG_POLL: &str = "a request timed out while the program waited for a time
 const ENDED_BY_TIMER: &str = "the program has ended in one of its timers, which is due again after \
     each restore; deploy a version without that fault, and name this one in `copy.keep_killed`";
 
+/// The code of each warning about a call to another service.
+pub const OUTSIDE_CALL: &str = "program-outside-call";
 const STOPS_SLOWLY: &str = "program-stops-slowly";
 const ABANDONED: &str = "did not end at a stop; it had no file of the state open, so it was killed \
     after 3 s, for which clients waited";
@@ -57,6 +63,17 @@ const STOP_NOT_PASSED_ON: &str = "the program does not pass its stop signal on, 
 pub enum Notice {
     /// The program tried a TCP connection to anything but its own ports and its gate.
     OutsideCall(SocketAddr),
+    /// Its own network has refused a call to this address.
+    RefusedCall(SocketAddr),
+    /// It has looked up this name, which its own network lacks.
+    OutsideName(String),
+    /// An image has called a port of its loopback on which it has never listened. Another image
+    /// may have that port.
+    LoopbackCall(u16, Option<String>),
+    /// The image listens there after all, which withdraws that notice.
+    LoopbackOpened(u16),
+    /// A start has gone on without some ports of a further image.
+    PortsClosed(MissingPorts),
     /// The program listens on this further fixed port.
     OwnPort(u16),
     /// The program started a Go executable that the mechanism `go` cannot edit.
@@ -87,6 +104,13 @@ impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OutsideCall(address) => write!(f, "{MARK}outside-call {address}"),
+            Self::RefusedCall(address) => write!(f, "{MARK}refused-call {address}"),
+            Self::OutsideName(name) => write!(f, "{MARK}unknown-name {}", serde_json::json!(name)),
+            Self::LoopbackCall(port, owner) => {
+                write!(f, "{MARK}localhost-call {}", serde_json::json!([port, owner]))
+            }
+            Self::LoopbackOpened(port) => write!(f, "{MARK}localhost-opened {port}"),
+            Self::PortsClosed(missing) => write!(f, "{MARK}closed {}", serde_json::json!(missing)),
             Self::OwnPort(port) => write!(f, "{MARK}own-port {port}"),
             Self::GoUnedited => write!(f, "{MARK}unedited go"),
             Self::Reachable(Some(port)) => write!(f, "{MARK}reachable {port}"),
@@ -108,6 +132,13 @@ impl Notice {
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         match str::from_utf8(line.strip_prefix(MARK.as_bytes())?).ok()?.split_once(' ')? {
             ("outside-call", address) => address.parse().ok().map(Self::OutsideCall),
+            ("refused-call", address) => address.parse().ok().map(Self::RefusedCall),
+            ("unknown-name", name) => serde_json::from_str(name).ok().map(Self::OutsideName),
+            ("localhost-call", call) => {
+                serde_json::from_str(call).ok().map(|(port, owner)| Self::LoopbackCall(port, owner))
+            }
+            ("localhost-opened", port) => port.parse().ok().map(Self::LoopbackOpened),
+            ("closed", missing) => serde_json::from_str(missing).ok().map(Self::PortsClosed),
             ("own-port", port) => port.parse().ok().map(Self::OwnPort),
             ("unedited", "go") => Some(Self::GoUnedited),
             ("reachable", port) => Some(Self::Reachable(port.parse().ok())),
@@ -135,11 +166,30 @@ impl Notice {
         let (code, reason) = match *self {
             Self::OutsideCall(address) => {
                 let named = if audience == Audience::Public { None } else { Some(address) };
-                ("program-outside-call", outside_call(named))
+                (OUTSIDE_CALL, network::outside_call(named))
+            }
+            Self::RefusedCall(address) => {
+                let named = (audience != Audience::Public).then(|| address.to_string());
+                (OUTSIDE_CALL, network::refused_call(named))
+            }
+            Self::OutsideName(ref name) => {
+                // A name may be a user's.
+                let named = (audience == Audience::Operators).then(|| format!("{name:?}"));
+                (OUTSIDE_CALL, network::refused_call(named))
+            }
+            Self::LoopbackCall(..) if audience != Audience::Operators => {
+                (OUTSIDE_CALL, network::refused_call(None))
+            }
+            Self::LoopbackCall(port, ref owner) => {
+                (OUTSIDE_CALL, network::loopback_call(port, owner.as_deref()))
+            }
+            Self::PortsClosed(_) if audience == Audience::Public => return None,
+            Self::PortsClosed(ref missing) => {
+                ("program-port-closed", format!("each start waits 45 s, because {missing}"))
             }
             // Whoever reads a gateway could use this.
             Self::Reachable(_) if audience != Audience::Operators => return None,
-            Self::Reachable(port) => ("program-reachable", reachable(port)),
+            Self::Reachable(port) => ("program-reachable", network::reachable(port)),
             Self::GoUnedited => ("program-go-unedited", GO_UNEDITED.to_owned()),
             Self::WritesOutside(ref folder) => {
                 // A folder's name may be a user's.
@@ -157,19 +207,10 @@ impl Notice {
             Self::NeverIdle => ("program-never-idle", NEVER_IDLE.to_owned()),
             Self::LongPoll => ("program-long-poll", LONG_POLL.to_owned()),
             Self::EndedByTimer => ("program-ended-by-timer", ENDED_BY_TIMER.to_owned()),
-            Self::OwnPort(_) | Self::SealedOut => return None,
+            Self::OwnPort(_) | Self::LoopbackOpened(_) | Self::SealedOut => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })
     }
-}
-
-fn reachable(port: Option<u16>) -> String {
-    let port = port.map_or("the port for requests".to_owned(), |number| format!("port {number}"));
-    format!(
-        "other machines can read and change this instance directly, because {port} is open \
-         beyond the loopback; let it listen on 127.0.0.1, or allow only Quorate's ports in a \
-         firewall"
-    )
 }
 
 fn writes_outside(folder: Option<&str>) -> String {
@@ -181,19 +222,6 @@ fn writes_outside(folder: Option<&str>) -> String {
     )
 }
 
-fn outside_call(address: Option<SocketAddr>) -> String {
-    let target =
-        address.map_or("another service, which the log names".to_owned(), |it| it.to_string());
-    let mut reason = format!(
-        "the program tries to call {target}; every instance, replay and audit repeats that, and \
-         stops if it gets another response, unless the mechanism `offline` refuses the call"
-    );
-    if let Some(local) = address.filter(|it| it.ip().is_loopback() || it.ip().is_unspecified()) {
-        reason += &format!("; if the program starts that server, pass --own-port {}", local.port());
-    }
-    reason
-}
-
 /// A bounded set of notices.
 #[derive(Debug, Default)]
 pub(super) struct Notices(pub(super) BTreeSet<Notice>);
@@ -202,11 +230,28 @@ impl Notices {
     /// Reads the notices that a [`NoticeBoard`] has recorded.
     pub(super) fn read(path: &Path) -> Self {
         let text = fs::read(path).unwrap_or_default();
-        Self(text.split(|it| *it == b'\n').filter_map(Notice::parse).collect())
+        let mut notices = Self::default();
+        for notice in text.split(|it| *it == b'\n').filter_map(Notice::parse) {
+            notices.add(&notice);
+        }
+        notices
     }
 
     /// Returns whether the notice is new, and there was room for it.
     fn add(&mut self, notice: &Notice) -> bool {
+        match *notice {
+            Notice::LoopbackCall(port, _) if self.0.contains(&Notice::LoopbackOpened(port)) => {
+                return false;
+            }
+            Notice::LoopbackOpened(opened) => {
+                let count = self.0.len();
+                self.0.retain(|it| !matches!(it, Notice::LoopbackCall(port, _) if *port == opened));
+                if self.0.len() == count {
+                    return false;
+                }
+            }
+            _ => {}
+        }
         let of_kind = self.0.iter().filter(|it| discriminant(*it) == discriminant(notice));
         of_kind.count() < NOTICES_MAX && self.0.insert(notice.clone())
     }
@@ -332,6 +377,24 @@ mod tests {
     }
 
     #[test]
+    fn a_call_to_the_loopback_is_reported_until_the_image_listens_there() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let board = NoticeBoard::default().recording_in(file.path().to_owned());
+        let database = Notice::LoopbackCall(5432, Some("db".to_owned()));
+        for _start in 0..2 {
+            board.post(database.clone());
+            board.post(Notice::LoopbackCall(9000, None));
+            board.post(Notice::LoopbackOpened(9000));
+        }
+        assert_eq!(Notices::read(file.path()).0, board.all());
+        let warnings =
+            Vec::from_iter(board.all().iter().flat_map(|it| it.warning(Audience::Operators)));
+        let [ProgramWarning { reason, .. }] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(reason.contains("localhost:5432") && reason.contains("name \"db\""), "{reason}");
+        assert!(!database.warning(Audience::Public).unwrap().reason.contains("5432"));
+    }
+
+    #[test]
     fn only_operators_learn_where_an_image_writes() {
         let notice = Notice::WritesOutside("/srv/a\nb c".to_owned());
         assert_eq!(Notice::parse(notice.to_string().as_bytes()).as_ref(), Some(&notice));
@@ -341,8 +404,9 @@ mod tests {
     }
 
     #[test]
-    fn only_operators_learn_the_name_of_a_process() {
-        for kind in [Notice::ServerCrashed, Notice::KilledAtStop, Notice::Abandoned] {
+    fn only_operators_learn_the_name_of_a_process_or_a_host() {
+        use Notice::{Abandoned, KilledAtStop, OutsideName, ServerCrashed};
+        for kind in [ServerCrashed, KilledAtStop, Abandoned, OutsideName] {
             let notice = kind("a\nb".to_owned());
             assert_eq!(Notice::parse(notice.to_string().as_bytes()).as_ref(), Some(&notice));
             let names_it = |audience| notice.warning(audience).unwrap().reason.contains("a\\nb");

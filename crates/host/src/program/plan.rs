@@ -82,6 +82,13 @@ impl ProgramPlan {
         self.command.profile()
     }
 
+    /// Returns how the program is treated. In the session tier, it must reach its gate.
+    pub(crate) fn behaviour(&self) -> Behaviour {
+        let mut behaviour = self.rules().behaviour();
+        behaviour.has_own_network &= self.gate_port.is_none();
+        behaviour
+    }
+
     /// Returns the path at which the program sees its private folder.
     pub(crate) fn seen_home(&self) -> &Path {
         if self.rules().has(Mechanism::Namespaces) { Path::new(AGREED_HOME) } else { &self.home }

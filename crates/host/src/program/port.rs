@@ -105,6 +105,11 @@ impl ProgramPorts {
         }
     }
 
+    /// Returns all real ports on which it may listen.
+    pub(super) fn own(&self) -> Vec<u16> {
+        [self.spares(), vec![self.main.number()], self.own_exposed.clone()].concat()
+    }
+
     pub(super) fn spares(&self) -> Vec<u16> {
         self.spares.iter().map(Port::number).collect()
     }

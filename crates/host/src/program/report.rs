@@ -29,7 +29,8 @@ const OLD_EDITION_REASONS: [&str; super::edition::NEWEST as usize] = [
     "one GET that times out can keep the program from ever restarting",
     "checkpoints lose files named *.pid, and can keep a failed save",
     "checkpoints can keep a save that was cut short",
-    "clients can compute Quorate-Seed, and responses lose headers that are not ASCII",
+    "users of this machine can reach the program, each instance repeats its outside calls, and \
+     clients can compute Quorate-Seed",
 ];
 
 /// Logs a warning if a version that starts has outdated rules.

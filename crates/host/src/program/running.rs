@@ -6,43 +6,43 @@ mod further;
 mod idle;
 pub(super) mod output;
 mod part;
+mod port_watch;
 mod reachable;
 mod scripts;
 mod settling;
 mod timed;
 mod timeline;
 mod version_rules;
+mod wiring;
 
 pub use settling::SETTLE_FACTOR;
 pub(crate) use timeline::{Pace, Timeline};
 pub(crate) use version_rules::VersionRules;
 
 use super::{
-    Author, Mechanism, Notice, Profile, ProgramError, ProgramPlan,
+    InstanceAddress, Mechanism, Notice, Profile, ProgramError, ProgramPlan,
+    address::AddressSearch,
     files::{self, file_times::FileTimes},
     messages::GuardMessage,
-    port::{ExposedPorts, ProgramPorts},
-    sandbox::{guard::ProcessRole, stop::Stopped},
+    sandbox::stop::Stopped,
     versions::{
         ProgramVersions,
         image::{changes::Overlay, further::remove_others},
     },
 };
 use crate::agreed::{self, AgreedValues};
-use further::{FurtherImages, is_listening};
+use further::FurtherImages;
 use part::{Part, PreparedPart, RunningPart};
-use quorate_client::Endpoint;
-use quorate_system::{Child, Restart};
 use quorate_types::{Digest, UnixMillis};
 use settling::Settler;
-use std::{fmt::Display, io, process::Stdio, time::Duration};
+use std::{fmt::Display, time::Duration};
 use timeline::with_timers;
 use tokio::{
-    process::Command,
     task::spawn_blocking,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tracing::info;
+use wiring::Wiring;
 
 /// How often a starting program is checked for readiness.
 const POLL_PERIOD: Duration = Duration::from_millis(20);
@@ -63,7 +63,7 @@ impl ProgramPlan {
         let (rules, _line) = Profile::split(&self.command).map_err(|error| {
             ProgramError::Start { command: self.command.to_string(), reason: error.to_string() }
         })?;
-        rules.check_machine()?;
+        rules.check_mechanisms()?;
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let store = ProgramVersions::beside(&self.home);
@@ -83,8 +83,10 @@ impl ProgramPlan {
         Ok(Part::all_of(self, inputs).iter().filter_map(Part::overlay).collect())
     }
 
-    fn timeline(&self) -> Option<Timeline> {
-        self.rules().has(Mechanism::Timers).then(|| Timeline::of(self))
+    async fn timeline(&self, wiring: &Wiring) -> Option<Timeline> {
+        let timeline = self.rules().has(Mechanism::Timers).then(|| Timeline::of(self))?;
+        timeline.lock().await.settler.add_process(wiring.process());
+        Some(timeline)
     }
 
     fn start_time(&self) -> Option<std::time::SystemTime> {
@@ -119,6 +121,7 @@ pub struct Program {
     plan: ProgramPlan,
     running: Option<RunningProgram>,
     further: FurtherImages,
+    wiring: Wiring,
     /// Whether a request has begun since the last start.
     was_called: bool,
     is_worker: bool,
@@ -134,8 +137,6 @@ pub struct Program {
 #[derive(Debug)]
 struct RunningProgram {
     own: RunningPart,
-    /// Only a sealed program has one.
-    relay: Option<Child>,
     /// Whether the last announcement was that of unordered reads.
     is_reading: bool,
     /// Whether the tracer was last told that the program replays nothing.
@@ -155,6 +156,7 @@ impl Program {
             plan,
             running: None,
             further: FurtherImages::default(),
+            wiring: Wiring::default(),
             was_called: false,
             is_worker: false,
             start_time: Duration::ZERO,
@@ -172,7 +174,7 @@ impl Program {
     }
 
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
-    pub async fn restart(&mut self) -> Result<Endpoint, ProgramError> {
+    pub async fn restart(&mut self) -> Result<InstanceAddress, ProgramError> {
         let port = self.launch().await?;
         self.wait_until_started(port).await
     }
@@ -194,29 +196,23 @@ impl Program {
         let secret = self.plan.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let version_rules =
             VersionRules::of(rules, secret).map_err(|reason| self.plan.start_error(&reason))?;
-        let exposed = ExposedPorts::claim(parts.iter().flat_map(|part| part.exposed.clone()));
-        let exposed = exposed.map_err(|error| self.plan.start_error(&error))?;
+        self.wiring = Wiring::start(&self.plan, &parts).await?;
         // All folders are checked before any process runs.
         let prepare_all = |_plan: &ProgramPlan| parts.into_iter().map(Part::prepare).collect();
         let mut prepared: Vec<PreparedPart> = self.in_background(prepare_all).await?;
-        self.timeline = self.plan.timeline();
+        self.timeline = self.plan.timeline(&self.wiring).await;
         prepared.iter_mut().for_each(|part| part.timeline.clone_from(&self.timeline));
-        let mut own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
+        let own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
         let file_times = self.plan.watch_times(self.plan.start_time());
         for image in prepared {
-            self.further.start(image, &exposed).await?;
+            self.further.start(image, &mut self.wiring).await?;
         }
-        let ports = ProgramPorts::claim(rules, self.is_worker);
-        let ports = ports.map_err(|error| self.plan.start_error(&error))?.sharing(&exposed, &[]);
-        let port = ports.main.number();
-        own.network_of = self.further.first_guard();
-        let own = own.start(ports, self.is_worker).await?;
-        let relay = self.start_relay(self.further.first_guard().or(own.guard.pid()), port);
-        let relay = relay.map_err(|error| self.plan.start_error(&error))?;
-        let settler = self.watch(&own, relay.as_ref()).await;
+        let wiring = self.wiring.of_part(&own.part, self.is_worker)?;
+        let own = own.start(wiring, self.is_worker).await?;
+        let port = own.port;
+        let settler = self.watch(&own);
         self.running = Some(RunningProgram {
             own,
-            relay,
             is_reading: false,
             is_live: false,
             version_rules,
@@ -227,19 +223,14 @@ impl Program {
         Ok(port)
     }
 
-    /// Returns what waits for the threads of a launched program, unless its timeline does. The
-    /// bytes in a relay are work too.
-    async fn watch(&self, own: &RunningPart, relay: Option<&Child>) -> Option<Settler> {
-        if let Some(timeline) = &self.timeline {
-            timeline.lock().await.settler.add_process(relay);
-            return None;
-        }
-        if !self.plan.rules().has(Mechanism::Settle) {
+    /// Returns what waits for the threads of a launched program, unless its timeline does.
+    fn watch(&self, own: &RunningPart) -> Option<Settler> {
+        if self.timeline.is_some() || !self.plan.rules().has(Mechanism::Settle) {
             return None;
         }
         let mut settler = Settler::new(self.plan.notices.clone());
         self.further.parts().iter().chain([own]).for_each(|part| settler.add(part));
-        settler.add_process(relay);
+        settler.add_process(self.wiring.process());
         Some(settler)
     }
 
@@ -257,35 +248,48 @@ impl Program {
     }
 
     /// Waits until a launched program is ready. Returns where it listens.
-    pub(crate) async fn wait_until_started(&mut self, port: u16) -> Result<Endpoint, ProgramError> {
+    pub(crate) async fn wait_until_started(
+        &mut self,
+        port: u16,
+    ) -> Result<InstanceAddress, ProgramError> {
         let began = Instant::now();
         let deadline = began + self.plan.start_timeout;
-        let guard = self.running.as_ref().and_then(|running| running.own.guard.pid());
-        let network = self.further.first_guard().or(guard).unwrap_or_default();
-        let is_closed = || !is_listening(network, &[port]);
+        let view = self.wiring.view_of_program();
+        let mut search = self.wiring.search(&self.plan, port)?;
         let timeline = self.timeline.clone();
-        let listening = self.wait_for_port(port, deadline);
-        let endpoint = with_timers(timeline.clone(), is_closed, listening).await?;
+        let listening = self.wait_for_port(&mut search, port, deadline);
+        let mut address =
+            with_timers(timeline.clone(), || !view.has_any(&[port]), listening).await?;
         let output = self.running.as_ref().map(|running| running.own.output.probe());
         let is_silent = || output.as_ref().is_some_and(|output| output.lacks_text());
         with_timers(timeline.clone(), is_silent, self.wait_until_ready(deadline)).await?;
-        // What it draws for the connection that found its port must precede the first request.
-        if let Some(guard) = guard
-            && self.plan.rules().has(Mechanism::Trace)
+        self.rest_after_connection().await;
+        if self.wiring.has_own_network()
+            && let Some(preferred) = search.improve().await
         {
-            if self.plan.rules().image.is_some() {
-                idle::wait_until_rested(guard, IMAGE_REST, IMAGE_SETTLE_TIMEOUT).await;
-            } else {
-                idle::wait_until_idle(guard, SETTLE_TIMEOUT).await;
-            }
+            address = preferred;
+            self.rest_after_connection().await;
         }
         timed::finish_start(timeline.as_ref(), self.plan.readiness.wait).await;
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
-        info!(at = %endpoint, "the service's program runs");
-        if let Some(guard) = self.guard_id() {
-            self.plan.notices.set_reachable(reachable::open_ports(guard, port, self.plan.rules()));
+        info!(at = %address, "the service's program runs");
+        let guard = self.guard_id().filter(|_guard| self.wiring.is_on_machine());
+        let open = guard.map(|guard| reachable::open_ports(guard, port, self.plan.rules()));
+        self.plan.notices.set_reachable(open.unwrap_or_default());
+        Ok(address)
+    }
+
+    /// What it draws for the connection that found its port must precede the first request.
+    async fn rest_after_connection(&mut self) {
+        let guard = self.running.as_ref().and_then(|running| running.own.guard.pid());
+        let Some(guard) = guard.filter(|_guard| self.plan.rules().has(Mechanism::Trace)) else {
+            return;
+        };
+        if self.plan.rules().image.is_some() {
+            idle::wait_until_rested(guard, IMAGE_REST, IMAGE_SETTLE_TIMEOUT).await;
+        } else {
+            idle::wait_until_idle(guard, SETTLE_TIMEOUT).await;
         }
-        Ok(endpoint)
     }
 
     /// Announces that a request with this agreed time and seed begins.
@@ -379,14 +383,15 @@ impl Program {
     pub fn try_wait(&mut self) -> Option<ProgramError> {
         let running = self.running.as_mut()?;
         // The end of a database explains that of its client.
-        let of_further = self.further.try_wait();
+        let of_further = self.wiring.try_wait().or_else(|| self.further.try_wait());
         of_further.or_else(|| running.own.guard.has_exited().then(|| running.own.exit_error()))
     }
 
-    /// Returns the error if a further image has ended. The program's last answer then counts for
-    /// nothing, because it may only say that its database is gone.
+    /// Returns the error if a further image or the name server has ended. The program's last answer
+    /// then counts for nothing, because it may only say that its database is gone.
     pub(crate) async fn find_ended_image(&mut self) -> Option<ProgramError> {
-        self.further.find_ended(self.running.as_ref()?.is_live).await
+        let of_further = self.further.find_ended(self.running.as_ref()?.is_live).await;
+        of_further.or_else(|| self.wiring.try_wait())
     }
 
     /// Waits until the program exits by itself. Never returns if it is not running.
@@ -394,6 +399,7 @@ impl Program {
         let Some(running) = &mut self.running else { return std::future::pending().await };
         tokio::select! {
             biased;
+            lost = self.wiring.wait() => lost,
             exit = self.further.wait() => exit,
             () = running.own.guard.wait() => running.own.exit_error(),
         }
@@ -405,6 +411,7 @@ impl Program {
             running.own.stop().await;
         }
         self.further.stop().await;
+        self.wiring.stop().await;
         // The handles were kept until now, so a later stop completes a cancelled one.
         self.forget();
     }
@@ -429,8 +436,12 @@ impl Program {
         };
         date_files();
         let of_own = running.own.stop_after_saving(grace).await;
-        let of_further = self.further.stop_after_saving(grace).await;
+        let mut of_further = self.further.stop_after_saving(grace).await;
         date_files();
+        if let Some(lost) = self.wiring.try_wait() {
+            of_further = (Stopped::Lost, lost.to_string());
+        }
+        self.wiring.stop().await;
         self.forget();
         // No setting keeps the files after a lost process.
         if of_own.0 == Stopped::Clean || of_further.0 == Stopped::Lost {
@@ -443,6 +454,7 @@ impl Program {
     fn forget(&mut self) {
         self.running = None;
         self.further = FurtherImages::default();
+        self.wiring = Wiring::default();
         self.timeline = None;
     }
 
@@ -450,42 +462,26 @@ impl Program {
         self.running.as_ref()?.own.guard.pid().map(u32::cast_signed)
     }
 
-    fn start_relay(&self, guard: Option<u32>, port: u16) -> io::Result<Option<Child>> {
-        let Author::Rehearser = self.plan.author else {
-            return Ok(None);
-        };
-        let Some(guard) = guard else {
-            return Ok(None);
-        };
-        let role = ProcessRole::Relay { guard, port };
-        let mut command = Command::from(role.command()?);
-        command.env_clear().stdout(Stdio::null()).stderr(Stdio::null());
-        Child::start(&mut command, Restart::NEVER).map(Some)
-    }
-
     /// Waits until a process listens on the port.
     async fn wait_for_port(
         &mut self,
+        search: &mut AddressSearch,
         port: u16,
         deadline: Instant,
-    ) -> Result<Endpoint, ProgramError> {
-        let mut search = crate::listener::AddressSearch::default();
+    ) -> Result<InstanceAddress, ProgramError> {
+        let view = self.wiring.view_of_program();
         loop {
             if let Some(error) = self.try_wait() {
                 return Err(error);
             }
-            let relay = self.running.as_mut().and_then(|running| running.relay.as_mut());
-            if relay.is_some_and(Child::has_exited) {
-                return Err(self.plan.start_error(&"the relay into its network has ended"));
-            }
-            if let Some(address) = search.attempt(port).await {
-                let endpoint = Endpoint::parse(&address.to_string());
-                return endpoint.map_err(|error| self.plan.start_error(&error));
+            let attempt = timeout_at(deadline, search.attempt(|| view.has_any(&[port])));
+            if let Ok(Some(address)) = attempt.await {
+                return Ok(address);
             }
             if Instant::now() >= deadline {
                 let port = self.running.as_ref().map_or(port, |running| running.own.seen_port);
-                let (command, after, output) = self.give_up().await;
                 let image_port = self.other_port_of_image();
+                let (command, after, output) = self.give_up().await;
                 return Err(ProgramError::NotListening {
                     command,
                     port,
@@ -500,6 +496,10 @@ impl Program {
 
     fn other_port_of_image(&self) -> Option<u16> {
         self.plan.rules().image.as_ref()?;
+        if self.wiring.has_own_network() {
+            let listeners = self.wiring.view_of_program().list();
+            return listeners.iter().map(|listener| listener.address.port()).min();
+        }
         self.plan.notices.all().into_iter().find_map(|notice| match notice {
             Notice::OwnPort(port) => Some(port),
             _ => None,

@@ -13,7 +13,8 @@
 //! | `overlay` | namespaces: builds the writable root of an image instead |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
-//! | `seal` | keeps the instance of a rehearsal from every other process |
+//! | `network` | namespaces: gives it a network without a link to the machine |
+//! | `seal` | also keeps the instance of a rehearsal from the machine's Unix sockets |
 //! | `guard`, `supervisor`, `first` | run the processes around the program |
 //! | `ordered_stop`, `ending` | stop it in order, and decide on each step |
 //! | `old_stop`, `stop` | stop an older edition, and say whether a program has saved |
@@ -29,6 +30,7 @@ pub(super) mod guard;
 mod kernel;
 pub(super) mod launch;
 mod mounts;
+pub(super) mod network;
 mod old_stop;
 mod ordered_stop;
 mod overlay;
@@ -39,13 +41,18 @@ pub(crate) mod stop;
 mod supervisor;
 
 use super::{Author, SandboxExceptions, files, rules::mechanism::AGREED_HOME};
-use crate::program::{edition::Behaviour, image_parts::ImageFolders};
+use crate::program::{
+    edition::Behaviour,
+    image_parts::ImageFolders,
+    subnet::{Position, Subnet},
+};
 use access::AccessList;
 pub use access::POSTGRES_SOCKETS;
 use filter::{Fallbacks, UserCalls};
 pub(crate) use guard::NOT_CONFINED;
 pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
+use network::NetworkPlace;
 pub use rules::port_range;
 use rustix::{
     process::{DumpableBehavior, set_dumpable_behavior},
@@ -99,11 +106,11 @@ pub(super) struct Sandbox {
     pub(super) ports: Vec<u16>,
     /// The ports of the program's further images.
     pub(super) exposed_ports: Vec<u16>,
-    /// If it is sealed, the guard of the program's first image, whose network it joins.
-    pub(super) network_of: Option<u32>,
     /// Whether it may connect only to those, and to its gate.
     pub(super) is_offline: bool,
     pub(super) gate_port: Option<u16>,
+    /// `None` on the machine's network. In one of its own, no port is closed.
+    pub(super) network: Option<NetworkPlace>,
     pub(super) author: Author,
     pub(super) exceptions: SandboxExceptions,
     /// Whether the program gets the same process ids, host name and paths as all other instances.
@@ -143,6 +150,11 @@ impl Sandbox {
         self.author == Author::Rehearser
     }
 
+    /// Returns its network and its position, if it has one of its own.
+    fn own_network(&self) -> Option<&(Subnet, Position)> {
+        self.network.as_ref()?.own.as_ref()
+    }
+
     fn maps_user(&self) -> bool {
         self.is_equal && self.behaviour.maps_user
     }
@@ -152,7 +164,14 @@ impl Sandbox {
     pub(super) fn prepare(&self) -> io::Result<()> {
         if self.is_sealed() {
             seal::note_machine_sockets(&self.home)?;
-            self.network_of.into_iter().try_for_each(seal::join)?;
+            seal::yield_memory()?;
+        }
+        match &self.network {
+            Some(place) => place.join()?,
+            None if self.is_sealed() || self.behaviour.has_own_network => {
+                return Err(io::Error::other("it has no network to join"));
+            }
+            None => {}
         }
         if self.kernel.has_mounts() {
             let further =
@@ -160,9 +179,6 @@ impl Sandbox {
             // Otherwise init makes that namespace, and stays outside it.
             let pids = self.kernel.pids && !self.behaviour.is_process_one;
             mounts::prepare(pids, self.maps_user(), further)?;
-        }
-        if self.is_sealed() && self.network_of.is_none() {
-            seal::isolate()?;
         }
         Ok(())
     }

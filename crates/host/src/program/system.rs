@@ -7,7 +7,7 @@ use super::{
     ProgramPlan,
     files::{self, hash_file},
     plan::SystemWatch,
-    sandbox::Sandbox,
+    sandbox::{Sandbox, access::AccessList},
     versions::{
         ProgramVersions,
         system_record::{RECORD_FILE, Sighting, SystemRecord},
@@ -26,7 +26,6 @@ use std::{
     fs::{self, File},
     io::{self, Read as _},
     os::unix::fs::MetadataExt as _,
-    path::PathBuf,
     sync::{
         Mutex,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
@@ -70,7 +69,7 @@ impl SystemChanges {
 /// The machine's files, as far as one program may read them.
 struct Machine {
     plan: ProgramPlan,
-    readable: OnceCell<Vec<PathBuf>>,
+    access: OnceCell<AccessList>,
 }
 
 impl Machine {
@@ -81,11 +80,10 @@ impl Machine {
             return Some(last);
         }
         let real = fs::canonicalize(path).ok()?;
-        let readable =
-            self.readable.get_or_init(|| Sandbox::readable(&self.plan).unwrap_or_default());
+        let access = self.access.get_or_init(|| Sandbox::access(&self.plan).unwrap_or_default());
         let is_stored =
             metadata.is_file() && !real.starts_with("/proc") && !real.starts_with("/sys");
-        if !is_stored || !readable.iter().any(|open| real.starts_with(open)) {
+        if !is_stored || !access.shows(&real) {
             return None;
         }
         Some(Sighting { hash: Some(hash_file(&real).ok()?), stamp })
@@ -100,7 +98,7 @@ impl SystemWatch {
         let report = File::create_new(path)?;
         let (running, ended) = channel();
         let watch = self.clone();
-        let machine = Machine { plan: plan.clone(), readable: OnceCell::new() };
+        let machine = Machine { plan: plan.clone(), access: OnceCell::new() };
         thread::Builder::new().name("system-files".into()).spawn(move || {
             if let Err(error) = watch.run(&machine, report, &ended) {
                 debug!(%error, "the program's system files are not recorded");
@@ -162,7 +160,7 @@ impl ProgramVersions {
         let mut changed = BTreeSet::new();
         for version in self.all() {
             let Some(plan) = self.plan_of(&version, FIRST_INDEX, plan) else { continue };
-            let machine = Machine { plan, readable: OnceCell::new() };
+            let machine = Machine { plan, access: OnceCell::new() };
             let mut record = SystemRecord::read(&self.folder(&version).join(RECORD_FILE));
             changed.extend(record.start_at(FIRST_INDEX, &|path, last| machine.look(path, last)));
         }
@@ -174,6 +172,7 @@ impl ProgramVersions {
 mod tests {
     use super::*;
     use crate::program::states::tests::Fixture;
+    use std::path::PathBuf;
 
     #[test]
     fn a_closed_file_is_never_hashed_and_a_public_warning_names_no_path() {
@@ -184,7 +183,7 @@ mod tests {
         std::os::unix::fs::symlink(&key, &link).unwrap();
         let mut plan = ProgramPlan { closed: vec![key.clone()], ..fixture.plan.clone() };
         plan.exceptions.open.push(folder.path().to_owned());
-        let machine = Machine { plan, readable: OnceCell::new() };
+        let machine = Machine { plan, access: OnceCell::new() };
         let is_hashed =
             |path: PathBuf| machine.look(path.to_str().unwrap(), Sighting::default()).is_some();
         assert_eq!([zone, key, link].map(is_hashed), [true, false, false]);

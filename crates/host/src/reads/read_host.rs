@@ -197,8 +197,8 @@ impl<D: Disk> Follower<D> {
         program: &mut Program,
         port: u16,
     ) -> Result<Infallible, String> {
-        let endpoint = program.wait_until_started(port).await.map_err(|it| it.to_string())?;
-        let client = ServiceInstance::new(endpoint, self.rules.clone());
+        let address = program.wait_until_started(port).await.map_err(|it| it.to_string())?;
+        let client = ServiceInstance::new(address, self.rules.clone());
         let started = Instant::now();
         let mut running =
             Running { start, program, client, next: start.point.next, has_served: false };

@@ -11,13 +11,14 @@ use crate::{
     CallHistory, CallRules, DiskMargin, PAUSE_MAX, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     call::instance::SLOW_TIMEOUT_FACTOR,
     program::{
-        Notice, Program, ProgramError, ProgramPlan, ScriptFailure,
+        Notice, OUTSIDE_CALL, Program, ProgramError, ProgramPlan, ScriptFailure,
         sandbox::{NOT_CONFINED, stop::Stopped},
         states::ScratchFiles,
     },
     status::{first_instance::ReplayLessons, state_loss::StateLoss},
     switching::saving::try_stop,
 };
+use quorate_gateway::Audience;
 use quorate_ledger::Disk;
 use quorate_proof::sha256;
 use quorate_types::{Call, Digest, Exchange, Index, Request, Response, UnixMillis};
@@ -126,23 +127,26 @@ impl<D> Scratch<'_, D> {
 /// Decides whether a program is to blame for a start or a call that has failed.
 fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> Setback {
     let is_refused = |notice: &Notice| matches!(notice, Notice::OutsideCall(_) | Notice::SealedOut);
-    if program.plan().notices.all().iter().any(is_refused) {
+    let notices = program.plan().notices.all();
+    if notices.iter().any(is_refused) {
         return doubt(format!("the program may need a server, and a rehearsal has none: {error}"));
     }
-    match error {
-        ProgramError::Ended { output, .. } if !output.contains(NOT_CONFINED) => {
-            Setback::Failure(error.to_string())
-        }
-        ProgramError::Script { failure, .. } if *failure != ScriptFailure::Lost => {
-            Setback::Failure(error.to_string())
-        }
-        ProgramError::NotListening { .. } | ProgramError::NotReady { .. }
-            if is_timeout_evidence =>
-        {
-            Setback::Failure(error.to_string())
-        }
-        _ => doubt(error),
+    let is_evidence = match error {
+        ProgramError::Ended { output, .. } => !output.contains(NOT_CONFINED),
+        ProgramError::Script { failure, .. } => *failure != ScriptFailure::Lost,
+        ProgramError::NotListening { .. }
+        | ProgramError::PortsClosed { .. }
+        | ProgramError::NotReady { .. } => is_timeout_evidence,
+        _ => false,
+    };
+    if !is_evidence {
+        return doubt(error);
     }
+    // A network of its own refuses the live instance's calls too, so they excuse nothing.
+    let warnings = notices.iter().filter_map(|notice| notice.warning(Audience::Operators));
+    let calls = warnings.filter(|warning| warning.code == OUTSIDE_CALL);
+    let causes = String::from_iter(calls.map(|warning| format!("\n({})", warning.reason)));
+    Setback::Failure(format!("{error}{causes}"))
 }
 
 impl<D: Disk> Stage for Scratch<'_, D> {
@@ -169,8 +173,8 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         let deadline = Instant::now() + start_timeout;
         let started = async { program.wait_until_started(launched?).await }.await;
         // The running version has started in time before, so then only the machine is slow.
-        let endpoint = started.map_err(|error| blame(&error, self.is_new_version, &program))?;
-        let client = ServiceInstance::new(endpoint, self.rules.clone());
+        let address = started.map_err(|error| blame(&error, self.is_new_version, &program))?;
+        let client = ServiceInstance::new(address, self.rules.clone());
         self.folders = Some(InstanceFiles::of(program.plan(), self.discarded).map_err(doubt)?);
         self.running = Some(Running { program, client, deadline, time: self.time, baseline: None });
         sleep(self.lessons.wait).await;

@@ -6,6 +6,7 @@
 //! point, so it has the right state whenever it does start.
 
 use super::{checkpoint_rule::Electorate, history::CallHistory, version_schedule::VersionSchedule};
+use crate::program::InstanceAddress;
 use crate::{
     call::instance::ServiceInstance,
     layer2::Unbatcher,
@@ -21,7 +22,6 @@ use crate::{
     },
     switching::run_blocking,
 };
-use quorate_client::Endpoint;
 use quorate_ledger::Disk;
 use quorate_replica::instance::{CallLog as _, HarmlessReads, InstanceTracker};
 use quorate_types::{Call, Index};
@@ -70,7 +70,7 @@ struct Outage {
     check_at: Instant,
     retry_at: Instant,
     /// The start in progress. It has its own task, so that the layer keeps answering.
-    attempt: Option<JoinHandle<Result<(Program, Endpoint), ProgramError>>>,
+    attempt: Option<JoinHandle<Result<(Program, InstanceAddress), ProgramError>>>,
 }
 
 impl OwnProgram {
@@ -192,7 +192,7 @@ impl OwnProgram {
         let served = self.served.clone();
         run_blocking(move || served.set_aside()).await?;
         match self.launch().await {
-            Ok(endpoint) => self.connect(endpoint, instance),
+            Ok(address) => self.connect(address, instance),
             Err(cause) if self.has_layer2 => {
                 self.fail(cause, self.schedule.program_plan().ok(), RETRY_PERIOD)
             }
@@ -211,7 +211,7 @@ impl OwnProgram {
         Ok(())
     }
 
-    async fn launch(&mut self) -> Result<Endpoint, StateLoss> {
+    async fn launch(&mut self) -> Result<InstanceAddress, StateLoss> {
         let mut plan = self.schedule.program_plan()?;
         if self.schedule.is_dump_due() {
             self.metrics.switch.extend(plan.dump_timeout());
@@ -373,8 +373,8 @@ impl OwnProgram {
         match program.launch().await {
             Ok(port) => {
                 outage.attempt = Some(tokio::spawn(async move {
-                    let endpoint = program.wait_until_started(port).await?;
-                    Ok((program, endpoint))
+                    let address = program.wait_until_started(port).await?;
+                    Ok((program, address))
                 }));
             }
             Err(error) => self.fail(StateLoss::Program(error), Some(plan), RETRY_PERIOD),
@@ -385,10 +385,10 @@ impl OwnProgram {
     async fn finish_attempt(&mut self, instance: &mut ServiceInstance) {
         let Some(Outage { attempt: Some(attempt), plan, .. }) = &mut self.outage else { return };
         let cause = match attempt.await {
-            Ok(Ok((program, endpoint))) => {
+            Ok(Ok((program, address))) => {
                 self.process = program;
                 self.outage = None;
-                return self.connect(endpoint, instance);
+                return self.connect(address, instance);
             }
             Ok(Err(error)) => StateLoss::Program(error),
             Err(error) => StateLoss::Reset(error.to_string()),
@@ -423,8 +423,8 @@ impl OwnProgram {
         }
     }
 
-    fn connect(&self, endpoint: Endpoint, instance: &mut ServiceInstance) {
-        self.metrics.publish_address(&endpoint);
+    fn connect(&self, address: InstanceAddress, instance: &mut ServiceInstance) {
+        self.metrics.publish_address(&address);
         self.metrics.publish_stranded(StrandedFiles::of(self.process.plan()));
         if let Some(pause) = self.metrics.switch.on_started()
             && pause > SLOW_PAUSE
@@ -438,6 +438,6 @@ impl OwnProgram {
                 "requests waited long for a checkpoint or a deployment"
             );
         }
-        instance.set_endpoint(endpoint);
+        instance.set_address(address);
     }
 }

@@ -1,6 +1,7 @@
 //! Runs a program with checkpoints for a tool, without a replica.
 
 use super::checkpoint_rule::{CheckpointRule, CheckpointVote};
+use crate::program::InstanceAddress;
 use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
     program::{
@@ -11,7 +12,6 @@ use crate::{
     status::state_loss::StateLoss,
     switching::{dumping, saving::SaveAttempts},
 };
-use quorate_client::Endpoint;
 use quorate_proof::Policy;
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
@@ -177,7 +177,7 @@ impl ReplayProgram {
     }
 
     /// Starts the program from its last checkpoint. Returns where it listens.
-    pub async fn restart(&mut self) -> Result<Endpoint, InstanceProblem> {
+    pub async fn restart(&mut self) -> Result<InstanceAddress, InstanceProblem> {
         self.dump_if_due().await?;
         let plan = self.states.plan(self.dump.as_ref().unwrap_or(&self.start), &self.plan);
         let plan = plan.ok_or_else(|| StateLoss::MissingVersion(self.start.version).problem())?;

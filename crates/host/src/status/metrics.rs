@@ -7,8 +7,8 @@ use super::{
     state_loss::{REPLAY_DIFFERS, StateLoss},
     vote_status::VoteStatus,
 };
+use crate::program::InstanceAddress;
 use crate::{CheckpointStatus, DiskMargin, SwitchTime, program::states::StrandedFiles};
-use quorate_client::Endpoint;
 use quorate_gateway::{Audience, DifferenceStatus, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
 use quorate_system::metrics::Counter;
@@ -220,8 +220,8 @@ impl InstanceMetrics {
         locked(&self.published).address.clone()
     }
 
-    pub(crate) fn publish_address(&self, endpoint: &Endpoint) {
-        locked(&self.published).address = Some(format!("http://{}", endpoint.authority()));
+    pub(crate) fn publish_address(&self, address: &InstanceAddress) {
+        locked(&self.published).address = Some(address.to_string());
     }
 
     /// Returns the version of the program that this replica runs or is about to run.

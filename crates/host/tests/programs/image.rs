@@ -4,10 +4,16 @@ use crate::{
     site::Site,
     traced::{compile, rules_with},
 };
-use quorate_host::program::{Image, ImageRules, Mechanism, Profile, Program, ProgramPlan};
+use quorate_host::program::{
+    FurtherImage, Image, ImageRules, Mechanism, Profile, Program, ProgramPlan,
+};
 use quorate_proof::sha256;
 use serde_json::{Value, json};
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 /// Copies the tools with their libraries into the folder `root`.
 const FILL: &str = r#"mkdir -p root/bin root/etc root/data; install start root
@@ -46,6 +52,24 @@ impl TestImage {
     }
 
     pub(crate) fn plan(&self) -> ProgramPlan {
+        self.plan_of(&self.save())
+    }
+
+    /// Returns the plan of this image under a name, with these further ones.
+    pub(crate) fn plan_with(&self, own: &str, further: &[(&str, &Self)]) -> ProgramPlan {
+        let mut plan = self.plan();
+        let (mut rules, line) = Profile::split(&plan.command).unwrap();
+        rules.image.as_mut().unwrap().name = Some(own.to_owned());
+        for (name, image) in further {
+            let saved = image.save();
+            let id = Image::read(&saved).unwrap().archive.id.hash().to_string();
+            FurtherImage::named_in(&mut rules.with, name).id = id;
+            plan.further.images.insert((*name).to_owned(), saved);
+        }
+        ProgramPlan { command: rules.join(line).into(), ..plan }
+    }
+
+    fn save(&self) -> PathBuf {
         self.shell("mkdir -p saved empty; tar -C root --owner=0 --group=0 -cf saved/layer.tar .");
         for (path, owner) in self.owners {
             let (user, group) = owner.split_once(':').unwrap();
@@ -61,7 +85,7 @@ impl TestImage {
         let listing = json!([{ "Config": "config.json", "Layers": ["layer.tar"] }]);
         fs::write(saved.join("config.json"), config.to_string()).unwrap();
         fs::write(saved.join("manifest.json"), listing.to_string()).unwrap();
-        self.plan_of(&saved)
+        saved
     }
 
     /// Runs the image to its end, and returns the last lines of its output.

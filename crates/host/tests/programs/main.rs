@@ -5,6 +5,7 @@ mod clock_file;
 mod containers;
 mod deaths;
 mod image;
+mod network;
 mod reachable;
 mod recorded;
 mod replica;
@@ -22,7 +23,7 @@ use libtest_mimic::{Arguments, Trial};
 use quorate_host::{
     ReplayProgram,
     agreed::{read_program_secret, save_program_secret},
-    program::{GUARD_COMMAND, Profile, Program, ProgramPlan, Saving, run_program},
+    program::{GUARD_COMMAND, InstanceAddress, Profile, Program, ProgramPlan, Saving, run_program},
 };
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob},
@@ -34,8 +35,9 @@ use sequencer::Sequencer;
 use site::{Site, command};
 use std::{
     fs,
+    net::TcpStream,
     process::ExitCode,
-    thread::sleep,
+    thread::{scope, sleep},
     time::{Duration, Instant},
 };
 use tokio::{runtime::Builder, time::timeout};
@@ -55,6 +57,12 @@ const TESTS: &[(&str, fn())] = &tests! {
     traced::outside_calls_are_noticed_in_every_edition_and_refused_offline
     reachable::no_other_machine_reaches_a_traced_program_and_its_addresses_stay
     reachable::the_operator_is_warned_of_each_port_that_the_tracer_does_not_close
+    network::only_the_replica_enters_a_programs_network_and_each_refused_call_is_named
+    network::a_program_reads_the_same_about_its_network_on_every_machine
+    network::the_end_of_the_holder_ends_the_program_and_a_stop_ends_the_holder
+    network::images_share_a_port_find_each_other_by_name_and_see_no_local_client
+    network::a_start_waits_for_all_ports_and_for_no_server_on_the_loopback
+    network::a_start_goes_on_without_a_port_that_stays_closed_at_the_same_agreed_time
     runtimes::javas_generators_and_sets_agree_and_repeat_nothing
     runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
     runtimes::pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on
@@ -142,6 +150,14 @@ fn main() -> ExitCode {
         })
     };
     libtest_mimic::run(&arguments, TESTS.iter().map(trial).collect()).exit_code()
+}
+
+/// Returns a blocking connection. The caller may be inside a runtime.
+fn connect(address: &InstanceAddress) -> TcpStream {
+    let open = || block_on(async { address.connect().await?.into_std() });
+    let stream = scope(|threads| threads.spawn(open).join()).unwrap().unwrap();
+    stream.set_nonblocking(false).unwrap();
+    stream
 }
 
 fn replicas_and_sequencers_start_a_program_equally_at_a_checkpoint() {

@@ -1,14 +1,17 @@
 //! Logs replay through an edition's values, so a recorded run must repeat on every machine.
 
 use crate::{block_on, image::TestImage};
-use quorate_host::{ReplayProgram, agreed::save_program_secret, program::Program};
+use quorate_host::{
+    ReplayProgram,
+    agreed::save_program_secret,
+    program::{InstanceAddress, Program},
+};
 use quorate_replica::checkpoints::ProgramSecret;
 use quorate_types::{Digest, Index, UnixMillis};
 use serde_json::json;
 use std::{
     fs,
     io::{Read as _, Write as _},
-    net::TcpStream,
 };
 
 /// Gives the image's files fixed modes and times.
@@ -16,9 +19,9 @@ const FILES: &str = "mkdir root/data/inner; cd root
     touch -d @1700000000 etc/key data/shipped data/inner/shipped
     chmod 640 etc/key data/shipped data/inner/shipped";
 
-async fn call(program: &mut Program, address: &str, time: UnixMillis) -> String {
+async fn call(program: &mut Program, address: &InstanceAddress, time: UnixMillis) -> String {
     program.begin_request(time, Digest([time.0 as u8; 32])).await;
-    let mut connection = TcpStream::connect(address).unwrap();
+    let mut connection = crate::connect(address);
     connection.write_all(b"?").unwrap();
     let mut response = String::new();
     connection.read_to_string(&mut response).unwrap();
@@ -40,7 +43,7 @@ pub(crate) fn an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint
     let mut notes = String::new();
     block_on(async {
         for index in [9, 19] {
-            let address = program.restart().await.unwrap().to_string().replace("http://", "");
+            let address = program.restart().await.unwrap();
             let time = UnixMillis(1_800_000_000_000 + index);
             notes = call(program.process().unwrap(), &address, time).await;
             let kept = program.checkpoint(Index(index), time, None).await;

@@ -42,7 +42,7 @@ async fn start(site: &Site, notices: &NoticeBoard) -> Option<(Program, BufReader
         ..site.plan()
     });
     let endpoint = program.restart().await.unwrap();
-    Some((program, BufReader::new(TcpStream::connect(endpoint.address()).unwrap())))
+    Some((program, BufReader::new(crate::connect(&endpoint))))
 }
 
 fn ask(client: &mut BufReader<TcpStream>, line: &str) {

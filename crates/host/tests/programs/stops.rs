@@ -11,7 +11,7 @@ use quorate_host::{
     program::{Mechanism, Notice, Profile, ProgramPlan, Readiness, Saving, report},
 };
 use quorate_types::{Digest, Index, UnixMillis};
-use std::{fs, io::Write as _, net::TcpStream, time::Duration};
+use std::{fs, io::Write as _, time::Duration};
 
 /// Starts a program, and takes a checkpoint. Returns why its files were not kept, if they were not.
 pub(crate) fn checkpoint(plan: ProgramPlan) -> Result<(), String> {
@@ -131,8 +131,7 @@ pub(crate) fn the_crash_of_a_server_ends_the_program_unless_its_version_is_named
             let endpoint = replay.restart().await.unwrap();
             let program = replay.process().unwrap();
             program.begin_request(UnixMillis(5), Digest::ZERO).await;
-            let address = endpoint.to_string().replace("http://", "");
-            TcpStream::connect(address).unwrap().write_all(b"!").unwrap();
+            crate::connect(&endpoint).write_all(b"!").unwrap();
             if survives {
                 crate::wait_until(|| site.path("data/program/work/noticed").exists());
                 program.begin_request(UnixMillis(6), Digest::ZERO).await;

@@ -1,7 +1,7 @@
 //! Runs a program that draws tokens in requests, threads, forks, and Python and Node scripts.
 
 use crate::site::{GENESIS, Site};
-use quorate_client::Endpoint;
+use quorate_host::program::InstanceAddress;
 use quorate_host::{
     ReplayProgram,
     program::{Mechanism, Profile, Program, ProgramPlan},
@@ -12,7 +12,6 @@ use std::{
     collections::BTreeSet,
     fs,
     io::{Write as _, read_to_string},
-    net::TcpStream,
     process::Command,
 };
 
@@ -21,8 +20,8 @@ const DRAW: u8 = b'd';
 const READ: u8 = b'r';
 const CLEAN_TMPDIR_AND_DRAW: u8 = b'c';
 
-pub(crate) fn ask(endpoint: &Endpoint, request: u8) -> String {
-    let mut stream = TcpStream::connect(endpoint.to_string().replace("http://", "")).unwrap();
+pub(crate) fn ask(endpoint: &InstanceAddress, request: u8) -> String {
+    let mut stream = crate::connect(endpoint);
     stream.write_all(&[request]).unwrap();
     read_to_string(stream).unwrap()
 }

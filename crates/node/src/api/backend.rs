@@ -411,7 +411,7 @@ impl Node {
         let version = known.map(|version| version.to_string());
         let state = state.name().to_owned();
         let difference = instance.difference();
-        let sandbox = self.config.sandbox().ok().flatten();
+        let sandbox = self.config.sandbox(known).ok().flatten();
         let changes = self.system_changes().and_then(|changes| changes.warning(names_paths));
         if let (Some(reason), Some(changes), Some(_)) = (&mut reason, &changes, &difference) {
             *reason += &format!("\nThe likely cause: {}", changes.reason);

@@ -203,7 +203,7 @@ fn start_host(
     let Some(instance) = config.instance() else { return Ok(None) };
     let Some(rules) = config.instance_rules() else { return Ok(None) };
     if matches!(instance.reset, Some(ResetMethod::Program(_))) {
-        check_confinement(config.sandbox(), &config.file().name, "replica")?;
+        check_confinement(config.sandbox(None), &config.file().name, "replica")?;
     }
     // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
     // the replica tells the host.

@@ -5,7 +5,7 @@ use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, ProgramRules};
 use quorate_host::{
     DEPLOY_MISSING,
-    program::{Profile, ProfileChange},
+    program::{OUTSIDE_CALL, Profile, ProfileChange},
 };
 use std::collections::BTreeSet;
 
@@ -23,6 +23,11 @@ const FROM_EDITION_4: &str = "warning: from edition 4 on, only the first process
 const FROM_EDITION_5: &str = "warning: from edition 5 on, X-Forwarded-For names one distant \
     address for all clients. All members must be upgraded before a quorum accepts this, and an \
     edition cannot be lowered";
+const OWN_NETWORK: &str = "warning: from edition 5 on, `namespaces` includes a network that nothing \
+    leaves. Images reach each other by name, and no longer at localhost, so each server must \
+    listen on 0.0.0.0";
+const ENDED_CALL: &str =
+    "warning: this call will fail, unless it goes to one of the program's images";
 const IMAGES_FROM_EDITION_4: &str = "warning: from edition 4 on, an image runs as its own user, \
     unless you pass --user 1000. It no longer gets TZ=UTC, LANG=C.UTF-8 and TMPDIR=/quorate/tmp, \
     unless --env-file has them. If /tmp is a volume, temporary files then enter the state";
@@ -162,15 +167,24 @@ fn check(
         return Err(Failure::failed("program-old-edition", message)
             .hint("upgrade all replicas and sequencers first"));
     }
-    let running = Profile::of_names(&rules.agree).unwrap_or_default().edition;
+    let last = Profile::of_names(&rules.agree).unwrap_or_default();
+    let running = last.edition;
+    let mechanisms = asked.mechanisms.clone().apply(Some(last.mechanisms.clone()));
+    let next = Profile { edition: running.max(asked.edition), ..Profile::NEWEST }
+        .with(mechanisms.unwrap_or_default(), Vec::new());
+    let gains_network = next.has_own_network() && !last.has_own_network();
     let notes = rules.warnings.into_iter().map(|warning| match warning.code.as_str() {
         "program-old-folder-rules" if asked.folder => LAST_OLD_SWITCH.to_owned(),
         "program-old-edition" if asked.edition > running => {
             notes_on_raising(running, asked.edition, asked.image.is_some())
         }
+        // No rehearsal can show which calls that network will end.
+        OUTSIDE_CALL if gains_network => {
+            format!("{ENDED_CALL}: {}", warning.reason.split(';').next().unwrap_or_default())
+        }
         _ => format!("warning: {warning}"),
     });
-    Ok(notes.collect())
+    Ok(notes.chain(gains_network.then(|| OWN_NETWORK.to_owned())).collect())
 }
 
 fn notes_on_raising(from: u8, to: u8, has_image: bool) -> String {
@@ -183,6 +197,9 @@ fn notes_on_raising(from: u8, to: u8, has_image: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_gateway::Audience;
+    use quorate_host::program::Notice;
+    use serde_json::{from_value, json};
 
     #[test]
     fn a_raise_has_the_note_of_each_edition_that_it_passes() {
@@ -191,6 +208,21 @@ mod tests {
         assert_eq!(notes_on_raising(3, 4, false), FROM_EDITION_4);
         assert_eq!(notes_on_raising(4, 5, true), FROM_EDITION_5);
         assert!(notes_on_raising(3, 4, true).ends_with(IMAGES_FROM_EDITION_4));
+    }
+
+    #[test]
+    fn a_raise_that_brings_a_network_names_the_calls_that_it_ends() {
+        let call = Notice::OutsideCall("198.51.100.7:25".parse().unwrap());
+        let notes = |agree: [&str; 2]| {
+            let warnings = [call.warning(Audience::Operators)];
+            let rules = json!({ "agree": agree, "edition_max": 5, "warnings": warnings });
+            let asked = ProfileChange { edition: 5, ..ProfileChange::default() };
+            check(&Endpoint::parse("127.0.0.1:1").unwrap(), from_value(rules).unwrap(), &asked)
+                .unwrap()
+        };
+        let ended = format!("{ENDED_CALL}: the program tries to call 198.51.100.7:25");
+        assert_eq!(notes(["namespaces", "edition-4"]), [&ended, OWN_NETWORK]);
+        assert!(!notes(["trace", "edition-4"]).concat().contains("will fail"));
     }
 
     #[tokio::test]

@@ -16,9 +16,14 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
     let files =
         spec.files.as_ref().map(|it| it.strip_prefix(current).unwrap_or(it).display().to_string());
     let root = spec.root.as_ref().map(|root| root.path.display().to_string());
+    let image =
+        spec.image.as_ref().zip(root.as_ref()).map(|(image, path)| match &image.rules.name {
+            Some(name) => format!("{name}={path}"),
+            None => path.clone(),
+        });
     let wait_ms = Some(spec.readiness.wait.as_millis()).filter(|it| *it > 0);
     let values = [
-        ("--image", if spec.image.is_some() { root.clone() } else { None }),
+        ("--image", image),
         ("--run", spec.image.as_ref().map_or(Some(spec.run.clone()), |image| image.run.clone())),
         ("--files", files.map(|it| if it.is_empty() { ".".to_owned() } else { it })),
         ("--root", if spec.image.is_some() { None } else { root }),
@@ -67,6 +72,10 @@ fn further_options(
     if let Some(words) = &rules.run {
         let quoted = Vec::from_iter(words.iter().map(|word| quote_for_shell(word)));
         options.push(named("--with-run", quoted.join(" ")));
+    }
+    if let Some(ports) = &rules.ports {
+        let ports = Vec::from_iter(ports.iter().map(u16::to_string));
+        options.push(named("--service-port", ports.join(",")));
     }
     let declared = image.declared_volumes(&[]);
     options.extend(rules.volumes.difference(&declared).map(|path| named("--volume", path.clone())));

@@ -21,8 +21,8 @@ use quorate_host::{
     CallRules, ServiceInstance,
     agreed::{AgreedValues, ProgramSecret, read_program_secret, save_program_secret},
     program::{
-        FurtherInputs, Mechanism, Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions,
-        parse_digest,
+        FurtherInputs, InstanceAddress, Mechanism, Port, Program as ManagedProgram, ProgramPlan,
+        SandboxExceptions, parse_digest,
     },
 };
 use quorate_proof::Coverage;
@@ -37,7 +37,6 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::TcpStream,
     process::Command,
     time::{Instant, sleep},
 };
@@ -114,7 +113,7 @@ pub(super) struct Instance {
     shell: Option<ShellProgram>,
     managed: Option<ManagedProgram>,
     seen: Observations,
-    address: String,
+    address: InstanceAddress,
     /// Whether a call has got anything but a failure or the status 400.
     has_served: bool,
 }
@@ -196,7 +195,7 @@ impl Launcher {
         }
         let mut managed = None;
         let mut output = None;
-        let (endpoint, shell) = match &settings.service {
+        let (address, shell) = match &settings.service {
             Service::Managed(spec) => {
                 let mut plan = self.plan(spec, number, settings);
                 plan.start_timeout += delay;
@@ -215,29 +214,27 @@ impl Launcher {
                     let message = format!("`{pattern}` must not have a path or a query");
                     return Err(Failure::usage("doctor-service", message));
                 }
-                (url.endpoint, None)
+                (url.endpoint.into(), None)
             }
             Service::Shell(line) => {
                 let program = self.spawn(line, number)?;
                 let endpoint = Endpoint::parse(&format!("127.0.0.1:{}", program.port.number()))
                     .map_err(|error| Failure::failed(error.code(), &error))?;
                 output = Some(program.log.clone());
-                (endpoint, Some(program))
+                (endpoint.into(), Some(program))
             }
         };
-        let port =
-            endpoint.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0);
         let mut instance = Instance {
-            client: ServiceInstance::new(endpoint.clone(), settings.rules.clone()),
+            client: ServiceInstance::new(address.clone(), settings.rules.clone()),
             seen: Observations::default(),
-            address: endpoint.address().to_owned(),
             has_served: false,
-            port,
+            port: address.port().unwrap_or(0),
+            address,
             output,
             shell,
             managed,
         };
-        instance.wait_until_listening(&endpoint, settings.start_wait()).await?;
+        instance.wait_until_listening(settings.start_wait()).await?;
         Ok(instance)
     }
 
@@ -361,19 +358,15 @@ impl Instance {
         self.seen
     }
 
-    async fn wait_until_listening(
-        &mut self,
-        endpoint: &Endpoint,
-        start_timeout: Duration,
-    ) -> Result<(), Failure> {
+    async fn wait_until_listening(&mut self, start_timeout: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + start_timeout;
         loop {
-            let error = match TcpStream::connect(endpoint.address()).await {
+            let error = match self.address.connect().await {
                 Ok(_) => return Ok(()),
                 Err(error) => error,
             };
             let Some(program) = &mut self.shell else {
-                return Err(Failure::failed("doctor-start", format!("{endpoint}: {error}"))
+                return Err(Failure::failed("doctor-start", format!("{}: {error}", self.address))
                     .hint("is the instance running?"));
             };
             if let Ok(Some((_, status))) = program.child.reap() {

@@ -8,7 +8,7 @@ use quorate_config::{
 use quorate_gateway::ProgramWarning;
 use quorate_host::{
     CallRules,
-    program::{Mechanism, Notice, NoticeBoard},
+    program::{FurtherImage, Mechanism, MissingPorts, Notice, NoticeBoard, Profile},
 };
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -68,7 +68,8 @@ impl Settings {
     pub(super) fn add_mechanisms(&mut self, wanted: &BTreeSet<Mechanism>) -> bool {
         let Service::Managed(spec) = &mut self.service else { return false };
         let present = spec.rules().mechanisms;
-        let new: BTreeSet<_> = wanted.difference(&present).copied().filter(is_offered).collect();
+        let is_new = |it: &Mechanism| !present.contains(it) && is_offered(*it, &spec.rules());
+        let new: BTreeSet<_> = wanted.iter().copied().filter(is_new).collect();
         if new.is_empty() || !present.contains(&Mechanism::Trace) {
             return false;
         }
@@ -103,6 +104,9 @@ impl Settings {
                 && spec.rules().check().is_err()
             {
                 spec.own_ports.remove(&port);
+            }
+            if let Notice::PortsClosed(missing) = &notice {
+                adopt_ports(spec, missing);
             }
             if let (Notice::WritesOutside(folder), Some(image)) = (notice, &mut spec.image) {
                 add_volume(image, folder);
@@ -141,6 +145,9 @@ impl Settings {
             (Notice::OutsideCall(to), Some(spec)) => {
                 to.ip().is_loopback() && spec.own_ports.contains(&to.port())
             }
+            (Notice::PortsClosed(missing), Some(spec)) => {
+                spec.further.iter().any(|further| has_adopted(&further.rules, missing))
+            }
             (Notice::WritesOutside(folder), Some(spec)) => {
                 spec.image.as_ref().is_some_and(|image| is_in_volume(image, folder))
             }
@@ -156,8 +163,23 @@ impl Settings {
 }
 
 /// Whether this machine offers the mechanism, and those that it includes.
-fn is_offered(mechanism: &Mechanism) -> bool {
-    Mechanism::complete([*mechanism].into()).iter().all(|needed| needed.check().is_ok())
+fn is_offered(mechanism: Mechanism, rules: &Profile) -> bool {
+    Mechanism::complete([mechanism].into()).iter().all(|needed| needed.check_for(rules).is_ok())
+}
+
+fn has_adopted(image: &FurtherImage, missing: &MissingPorts) -> bool {
+    image.name == missing.image && image.ports.as_ref() == Some(&missing.open)
+}
+
+/// Names the ports that a further image has really opened, if they can be named.
+fn adopt_ports(spec: &mut ProgramSpec, missing: &MissingPorts) {
+    let mut adopting = spec.clone();
+    for further in adopting.further.iter_mut().filter(|it| it.rules.name == missing.image) {
+        further.rules.ports = Some(missing.open.clone());
+    }
+    if adopting.rules().check().is_ok() {
+        *spec = adopting;
+    }
 }
 
 fn is_in_volume(spec: &ImageSpec, folder: &str) -> bool {

@@ -1,9 +1,9 @@
 //! Finds out whether a program that serves no plain HTTP speaks TLS instead.
 
+use quorate_host::program::InstanceAddress;
 use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
     time::timeout,
 };
 
@@ -16,9 +16,9 @@ const HELLO: [&[u8]; 3] =
 const ALERT: u8 = 0x15;
 const HANDSHAKE: u8 = 0x16;
 
-pub(super) async fn is_spoken_at(address: &str) -> bool {
+pub(super) async fn is_spoken_at(address: &InstanceAddress) -> bool {
     let first_bytes = async {
-        let mut socket = TcpStream::connect(address).await?;
+        let mut socket = address.connect().await?;
         socket.write_all(&HELLO.concat()).await?;
         socket.read_u16().await.map(u16::to_be_bytes)
     };
@@ -28,6 +28,7 @@ pub(super) async fn is_spoken_at(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_client::Endpoint;
     use tokio::net::TcpListener;
 
     #[tokio::test]
@@ -36,13 +37,13 @@ mod tests {
             [(&b"\x15\x03\x03"[..], true), (b"HTTP/1.1 400", false), (b"", false)]
         {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap().to_string();
+            let address = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
             tokio::spawn(async move {
                 let (mut socket, _peer) = listener.accept().await.unwrap();
                 socket.read_exact(&mut HELLO.concat()).await.unwrap();
                 socket.write_all(reply).await.unwrap();
             });
-            assert_eq!(is_spoken_at(&address).await, is_tls);
+            assert_eq!(is_spoken_at(&address.into()).await, is_tls);
         }
     }
 }

@@ -1,5 +1,6 @@
 use super::*;
 use crate::fake::{Behaviour, FakeInstance, ok};
+use quorate_client::Endpoint;
 use quorate_types::{Digest, Index, Salt, UnixMillis};
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{Profile, files, sandbox::access::INHERITED};
+use crate::program::{Profile, files, sandbox::access::INHERITED, subnet::BRIDGE_PEER};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -62,6 +62,10 @@ pub(crate) fn variables(home: &Path, port: u16, rules: &Profile) -> Vec<(OsStrin
     }
     if rules.behaviour().has_own_surroundings {
         all.retain(|(name, _value)| SURROUNDINGS.iter().all(|omitted| name != omitted));
+    }
+    if rules.behaviour().has_bridge_peer {
+        // Otherwise gunicorn and uvicorn would ignore the proxy headers, and make `http` links.
+        all.push(("FORWARDED_ALLOW_IPS".into(), format!("127.0.0.1,{BRIDGE_PEER}").into()));
     }
     if rules.root.is_some() {
         all.push(("PATH".into(), ROOT_PATH.into()));

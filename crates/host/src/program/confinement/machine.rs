@@ -18,6 +18,9 @@ impl Mechanism {
     pub fn check_for(self, rules: &Profile) -> Result<(), ProgramError> {
         static REFUSALS: Mutex<BTreeMap<(Mechanism, bool), Option<String>>> =
             Mutex::new(BTreeMap::new());
+        if self == Self::Offline && rules.has_own_network() {
+            return Ok(());
+        }
         let maps_user = self == Self::Namespaces && rules.behaviour().maps_user;
         let mut refusals = locked(&REFUSALS);
         let refusal = match refusals.get(&(self, maps_user)) {
@@ -56,6 +59,9 @@ impl Profile {
 
     /// Returns why this machine cannot rehearse such a program, if it cannot.
     pub(crate) fn why_not_sealed(&self) -> Option<String> {
+        if self.has_own_network() {
+            return self.check_own_network().err().map(|error| error.to_string());
+        }
         let outcome = Probe::Seal { maps_user: self.behaviour().maps_user }.run_in_child();
         let refusal = outcome.unwrap_or_else(|error| Err(error.to_string())).err()?;
         Some(format!(
@@ -64,8 +70,22 @@ impl Profile {
         ))
     }
 
-    /// Checks that this machine offers all mechanisms, and enough descriptors.
+    /// Checks that this machine offers all that the version needs.
     pub fn check_machine(&self) -> Result<(), ProgramError> {
+        self.check_mechanisms().and_then(|()| self.check_own_network())
+    }
+
+    /// Checks that this machine can make the version's network, if it has one of its own.
+    pub fn check_own_network(&self) -> Result<(), ProgramError> {
+        if !self.has_own_network() {
+            return Ok(());
+        }
+        let outcome = Probe::Network.run_in_child().unwrap_or_else(|error| Err(error.to_string()));
+        outcome.map(drop).map_err(ProgramError::NoNetwork)
+    }
+
+    /// Checks that this machine offers all mechanisms, and enough descriptors.
+    pub(crate) fn check_mechanisms(&self) -> Result<(), ProgramError> {
         self.check_descriptors()?;
         self.mechanisms.iter().try_for_each(|mechanism| mechanism.check_for(self))
     }

@@ -1,13 +1,17 @@
 //! Names the images that run beside a version's own. Deployments inherit each of them.
 
 use super::{profile::Profile, volumes::ImageRules};
-use crate::{program::ProfileChange, text::parse_digest};
+use crate::{
+    program::{ProfileChange, subnet::Subnet},
+    text::parse_digest,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 pub(super) const PREFIX: &str = "with-";
 
 const IMAGES_MAX: usize = 4;
+const PORTS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 const RUN_BYTES_MAX: usize = 4 << 10;
 
@@ -25,6 +29,9 @@ pub struct FurtherImage {
     /// What replaces its `Cmd`. In a request for a version, no words return to that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run: Option<Vec<String>>,
+    /// What replaces the ports that it exposes. In a request for a version, none return to those.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ports: Option<BTreeSet<u16>>,
 }
 
 impl FurtherImage {
@@ -41,7 +48,7 @@ impl FurtherImage {
     /// order, unless the request names all of them.
     pub fn inherit(asked: &[Self], last: &[Self]) -> Result<Vec<Self>, String> {
         let mut all = last.to_vec();
-        for Self { name, id, volumes, run } in asked.iter().cloned() {
+        for Self { name, id, volumes, run, ports } in asked.iter().cloned() {
             let image = Self::named_in(&mut all, &name);
             if image.id.is_empty() && id.is_empty() {
                 return Err(format!("no image is named {name:?}; add it with --with {name}=FILE"));
@@ -51,6 +58,7 @@ impl FurtherImage {
             }
             image.volumes.extend(volumes);
             image.run = run.or(image.run.take()).filter(|words| !words.is_empty());
+            image.ports = ports.or(image.ports.take()).filter(|ports| !ports.is_empty());
         }
         all.retain(|image| image.id != ProfileChange::NONE);
         let position = |image: &Self| {
@@ -64,7 +72,8 @@ impl FurtherImage {
 
     /// A command may hold a password, so it has no name.
     pub(super) fn names(&self) -> impl Iterator<Item = String> {
-        let values = [&self.id].into_iter().chain(&self.volumes);
+        let ports = self.ports.iter().flatten().map(|port| format!(":{port}"));
+        let values = [&self.id].into_iter().chain(&self.volumes).cloned().chain(ports);
         values.map(|value| format!("{PREFIX}{}={value}", self.name))
     }
 
@@ -74,6 +83,8 @@ impl FurtherImage {
         let image = Self::named_in(all, &name.to_ascii_lowercase());
         if value.starts_with('/') {
             image.volumes.insert(value.to_owned());
+        } else if let Some(port) = value.strip_prefix(':') {
+            image.ports.get_or_insert_default().insert(port.parse().ok()?);
         } else {
             image.id = value.to_ascii_lowercase();
         }
@@ -83,7 +94,7 @@ impl FurtherImage {
     /// Returns what a version would add to it, if it were its own image.
     #[must_use]
     pub fn rules(&self, port: Option<u16>) -> ImageRules {
-        ImageRules { port, volumes: self.volumes.clone(), user: None }
+        ImageRules { port, volumes: self.volumes.clone(), ..ImageRules::default() }
     }
 
     /// Checks that a name can be that of a host and of a folder.
@@ -109,6 +120,14 @@ impl FurtherImage {
         for image in all {
             Self::check_name(&image.name)?;
             image.rules(None).check()?;
+            let is_list = |ports: &BTreeSet<u16>| {
+                (1..=PORTS_MAX).contains(&ports.len()) && !ports.contains(&0)
+            };
+            if !image.ports.iter().all(is_list) {
+                return Err(format!(
+                    "--service-port NAME= takes at most {PORTS_MAX} ports above 0"
+                ));
+            }
             if parse_digest(&image.id).is_none() {
                 return Err("an image is named by 64 hex digits".to_owned());
             }
@@ -126,6 +145,26 @@ impl Profile {
     pub(crate) fn of_further(&self, image: &FurtherImage, port: Option<u16>) -> Self {
         let root = Some(image.id.clone());
         Self { root, image: Some(image.rules(port)), with: Vec::new(), dump: None, ..self.clone() }
+    }
+
+    /// Returns the images of its own network.
+    pub(crate) fn subnet(&self) -> Subnet {
+        let program = self.image.as_ref().and_then(|image| image.name.clone());
+        Subnet { program, further: self.further_names() }
+    }
+
+    /// Checks the rules that only a network of its own can follow.
+    pub(super) fn check_network(&self) -> Result<(), String> {
+        let Subnet { program, further } = self.subnet();
+        let has_ports = self.with.iter().any(|image| image.ports.is_some());
+        if (program.is_some() || has_ports) && !self.has_own_network() {
+            return Err("--image NAME= and --service-port NAME= need --edition 5".to_owned());
+        }
+        let Some(name) = program else { return Ok(()) };
+        if further.contains(&name) {
+            return Err(format!("--image and --with both name {name:?}; rename one of them"));
+        }
+        FurtherImage::check_name(&name)
     }
 
     /// Returns the names of the version's further images.
@@ -155,6 +194,7 @@ mod tests {
             ("cache=/x queue=c", "db=a db=/Data cache=b cache=/x queue=c"),
             ("cache=b db=a", "cache=b db=a db=/Data"),
             ("db=none", "cache=b"),
+            ("db=:5433", "db=a db=/Data db=:5433 cache=b"),
         ] {
             let inherited = FurtherImage::inherit(&images(asked), &images("db=a db=/Data cache=b"));
             assert_eq!(inherited, Ok(images(expected)), "{asked}");
@@ -172,6 +212,26 @@ mod tests {
         let last = with_run(&["postgres"]);
         assert_eq!(FurtherImage::inherit(&images("db=a"), &last).as_ref(), Ok(&last));
         assert_eq!(FurtherImage::inherit(&with_run(&[]), &last), Ok(images("db=a")));
+    }
+
+    #[test]
+    fn names_and_ports_need_a_network_of_its_own() {
+        let id = "1".repeat(64);
+        for (further, refusal) in [
+            ("edition-5 host-web with-db=:5433", ""),
+            ("edition-4 host-web", "need --edition 5"),
+            ("edition-4 with-db=:5433", "need --edition 5"),
+            ("edition-5 host-db", "both name \"db\""),
+            ("edition-5 host-localhost", "cannot name an image"),
+            ("edition-5 with-db=:0", "ports above 0"),
+        ] {
+            let names = format!("trace namespaces image root-{id} with-db={id} {further}");
+            let rules = Profile::of_names(&Vec::from_iter(names.split(' ').map(String::from)));
+            let rules = rules.unwrap();
+            assert_eq!(Profile::of_names(&rules.names()).as_ref(), Ok(&rules));
+            let found = rules.check().err().unwrap_or_default();
+            assert!(found.contains(refusal) && found.is_empty() == refusal.is_empty(), "{found}");
+        }
     }
 
     #[test]

@@ -20,7 +20,8 @@ const APPARMOR_SWITCH: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_u
 pub enum Mechanism {
     /// A tracer answers system calls: time, randomness, the port and the attributes of files.
     Trace,
-    /// The program has the same process ids, host name and paths everywhere.
+    /// The program has the same process ids, host name and paths everywhere. From edition 5 on, it
+    /// also has a network of its own.
     Namespaces,
     /// The kernel does not randomise the program's addresses, which makes exploits easier.
     FixedAddresses,
@@ -100,7 +101,10 @@ impl Mechanism {
                 "ports and file attributes differ between instances, and so do clocks and \
                  randomness outside Python and Node"
             }
-            Self::Namespaces => "process ids, paths and host names differ between instances",
+            Self::Namespaces => {
+                "process ids, paths and host names differ between instances, every user of the \
+                 machine can reach the program, and every instance repeats its outside calls"
+            }
             Self::FixedAddresses => "memory addresses differ between instances",
             Self::Offline => "every instance repeats the program's outside calls",
             Self::Java => "Java's session ids and generators differ between instances",

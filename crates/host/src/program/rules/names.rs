@@ -15,6 +15,7 @@ const IMAGE: &str = "image";
 const SERVICE_PORT_PREFIX: &str = "service-port-";
 const VOLUME_PREFIX: &str = "volume-";
 const USER_PREFIX: &str = "user-";
+const HOST_PREFIX: &str = "host-";
 const EDITION_PREFIX: &str = "edition-";
 
 impl Profile {
@@ -61,6 +62,10 @@ impl Profile {
                     let user = name[USER_PREFIX.len()..].to_owned();
                     rules.image.get_or_insert_default().user = Some(user);
                 }
+                other if other.starts_with(HOST_PREFIX) => {
+                    let host = other[HOST_PREFIX.len()..].to_owned();
+                    rules.image.get_or_insert_default().name = Some(host);
+                }
                 other if other.starts_with(OWN_PORT_PREFIX) => {
                     let port = other[OWN_PORT_PREFIX.len()..].parse();
                     let port = port.map_err(|_| ProfileError(name.clone()))?;
@@ -87,11 +92,12 @@ impl Profile {
         let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
         let root = self.root.iter().map(|hash| format!("{ROOT_PREFIX}{hash}"));
         let env_file = self.env_file.iter().map(|hash| format!("{ENV_FILE_PREFIX}{hash}"));
-        let image = self.image.iter().flat_map(|ImageRules { port, volumes, user }| {
+        let image = self.image.iter().flat_map(|ImageRules { port, volumes, user, name }| {
             let port = port.map(|port| format!("{SERVICE_PORT_PREFIX}{port}"));
             let volumes = volumes.iter().map(|path| format!("{VOLUME_PREFIX}{path}"));
             let user = user.iter().map(|user| format!("{USER_PREFIX}{user}"));
-            [IMAGE.to_owned()].into_iter().chain(port).chain(volumes).chain(user)
+            let host = name.iter().map(|name| format!("{HOST_PREFIX}{name}"));
+            [IMAGE.to_owned()].into_iter().chain(port).chain(volumes).chain(user).chain(host)
         });
         let dump = self.dump.iter().flat_map(DumpRules::names);
         let further = self.with.iter().flat_map(FurtherImage::names);

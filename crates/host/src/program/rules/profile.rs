@@ -101,7 +101,14 @@ impl Profile {
     /// Returns how the version's program is treated.
     pub(crate) fn behaviour(&self) -> Behaviour {
         let Self { edition, folder, .. } = *self;
-        Behaviour::of(Basis { edition, folder, image: self.image.is_some() })
+        let namespaces = self.has(Mechanism::Namespaces);
+        Behaviour::of(Basis { edition, folder, image: self.image.is_some(), namespaces })
+    }
+
+    /// Whether each instance has a network of its own.
+    #[must_use]
+    pub fn has_own_network(&self) -> bool {
+        self.behaviour().has_own_network
     }
 
     /// Returns the hash of the version's root.
@@ -142,6 +149,7 @@ impl Profile {
         self.check_inputs()?;
         self.image.iter().try_for_each(ImageRules::check)?;
         FurtherImage::check_all(&self.with)?;
+        self.check_network()?;
         self.dump.iter().try_for_each(|dump| dump.check(&self.further_names()))?;
         let ports = &self.own_ports;
         if ports.is_empty() {

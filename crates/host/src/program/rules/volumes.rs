@@ -26,6 +26,10 @@ pub struct ImageRules {
     /// [`ProfileChange::NONE`] returns to that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// The host name that leads to it. In a request for a version, [`ProfileChange::NONE`] removes
+    /// that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// Returns a path from the root, without empty components.
@@ -56,6 +60,8 @@ impl ImageRules {
         self.port = self.port.or(last.and_then(|last| last.port));
         let user = self.user.or(last.and_then(|last| last.user.clone()));
         self.user = user.filter(|user| user != ProfileChange::NONE);
+        let name = self.name.or(last.and_then(|last| last.name.clone()));
+        self.name = name.filter(|name| name != ProfileChange::NONE);
         let may_have_none = self.volumes.remove(ProfileChange::NONE) || last.is_some();
         self.volumes.extend(last.into_iter().flat_map(|last| last.volumes.clone()));
         if self.volumes.is_empty() && !may_have_none {

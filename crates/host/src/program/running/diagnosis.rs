@@ -2,11 +2,9 @@
 //! machine would.
 
 use super::Program;
-use crate::{
-    listener,
-    program::{Mechanism, ProgramError, descendants::process_tree, parent_of, tracer},
+use crate::program::{
+    InstanceAddress, Mechanism, ProgramError, descendants::process_tree, parent_of, tracer,
 };
-use quorate_client::Endpoint;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeSet,
@@ -31,14 +29,15 @@ impl Program {
             }
             tracer::is_go(File::open(format!("/proc/{process}/exe")).ok()?).then_some(Mechanism::Go)
         };
-        let guards = self.further.guards().map(u32::cast_signed).chain(self.guard_id());
+        let guards = self.further.guards().into_iter().map(u32::cast_signed).chain(self.guard_id());
         guards.flat_map(process_tree).filter_map(runtime).collect()
     }
 
     /// Counts the processes that share the listener on this port, without those that started them.
     #[must_use]
     pub fn workers(&self, port: u16) -> usize {
-        let sockets = listener::list(listener::TCP, Some(port));
+        let mut sockets = self.wiring.view_of_program().list();
+        sockets.retain(|socket| socket.address.port() == port);
         let listens = |process: &i32| {
             let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten();
             let mut files = descriptors.flatten().flat_map(|entry| entry.path().metadata());
@@ -61,7 +60,7 @@ impl Program {
         &mut self,
         usual: Duration,
         delay: Duration,
-    ) -> Result<Endpoint, ProgramError> {
+    ) -> Result<InstanceAddress, ProgramError> {
         let port = self.launch().await?;
         let guard = self.guard_id();
         let slow_down = async {

@@ -5,34 +5,25 @@
 use super::{
     IMAGE_REST, IMAGE_SETTLE_TIMEOUT, idle,
     part::{PreparedPart, RunningPart},
+    port_watch::{PortWatch, RestClock, find_missing},
     timed,
-    timeline::with_timers,
+    timeline::{Timeline, with_timers},
+    wiring::{ListenerView, Wiring},
 };
 use crate::{
     agreed::AgreedValues,
     program::{
-        ProgramError, ProgramPlan, Readiness, files,
-        messages::GuardMessage,
-        port::{ExposedPorts, ProgramPorts},
+        MissingPorts, Notice, ProgramError, ProgramPlan, Readiness, files, messages::GuardMessage,
         sandbox::stop::Stopped,
     },
 };
-use std::{
-    fs::File,
-    future::poll_fn,
-    io::{BufRead as _, BufReader},
-    task::Poll,
-    time::Duration,
-};
+use std::{future::poll_fn, task::Poll, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// A database creates its files at its first start, so it gets this many times the start time.
 const START_FACTOR: u32 = 4;
 
 const POLL_PERIOD: Duration = Duration::from_millis(50);
-
-/// The state of a listener in the kernel's tables.
-const LISTENING: &str = "0A";
 
 impl ProgramPlan {
     /// Returns the plan of a further image, which has this command line as a version of its own.
@@ -64,63 +55,66 @@ impl FurtherImages {
     /// Starts an image, and waits until it listens. No connection is made, which it would notice.
     pub(super) async fn start(
         &mut self,
-        mut prepared: PreparedPart,
-        exposed: &ExposedPorts,
+        prepared: PreparedPart,
+        wiring: &mut Wiring,
     ) -> Result<(), ProgramError> {
-        let plan = prepared.part.plan.clone();
-        let ports = ProgramPorts::claim(plan.rules(), false);
-        let ports = ports.map_err(|error| plan.start_error(&error))?;
-        let ports = ports.sharing(exposed, &prepared.part.exposed);
-        let real_ports = ports.own_exposed.clone();
-        prepared.network_of = self.first_guard();
-        let deadline = Instant::now() + plan.start_timeout;
+        let part = prepared.part.clone();
+        let own_wiring = wiring.of_part(&part, false)?;
+        let real_ports = own_wiring.claimed.as_ref().map(|claimed| claimed.own_exposed.clone());
+        let deadline = Instant::now() + part.plan.start_timeout;
         let timeline = prepared.timeline.clone();
-        let running = prepared.start(ports, false).await?;
+        let running = prepared.start(own_wiring, false).await?;
         let guard = running.guard.pid().unwrap_or_default();
         self.0.push(running);
-        let listens = || is_listening(guard, &real_ports);
-        let started = self.wait_until(listens, &plan, deadline);
-        with_timers(timeline.clone(), || !listens(), started).await?;
+        let view = wiring.view_of(&part);
+        let missing = || find_missing(&part.name, &part.exposed, &view.list());
+        let has_started = match &real_ports {
+            Some(ports) => {
+                let listens = || view.has_any(ports);
+                let started = self.wait_until(listens, wiring, deadline);
+                with_timers(timeline.clone(), || !listens(), started).await?
+            }
+            None => {
+                let quiet = wait_for_quiet(&part.exposed, &view, timeline.as_ref(), self.guards());
+                tokio::select! {
+                    started = self.wait_until(|| missing().is_none(), wiring, deadline) => started?,
+                    () = quiet => true,
+                }
+            }
+        };
+        let missing = if real_ports.is_none() { missing() } else { None };
+        if let Some(last) = self.0.last().filter(|_last| !has_started) {
+            return Err(last.timeout_error(part.plan.start_timeout, missing));
+        }
+        missing.into_iter().for_each(|ports| part.plan.notices.post(Notice::PortsClosed(ports)));
         idle::wait_until_rested(guard, IMAGE_REST, IMAGE_SETTLE_TIMEOUT).await;
         timed::finish_start(timeline.as_ref(), Duration::ZERO).await;
         Ok(())
     }
 
+    /// Returns `false` at the deadline.
     async fn wait_until(
         &mut self,
         listens: impl Fn() -> bool,
-        plan: &ProgramPlan,
+        wiring: &mut Wiring,
         deadline: Instant,
-    ) -> Result<(), ProgramError> {
+    ) -> Result<bool, ProgramError> {
         while !listens() {
-            self.try_wait().map_or(Ok(()), Err)?;
-            if let Some(last) = self.0.last()
-                && Instant::now() >= deadline
-            {
-                return Err(ProgramError::NotListening {
-                    command: last.command.clone(),
-                    port: last.seen_port,
-                    image_port: None,
-                    after: plan.start_timeout,
-                    output: last.output.last_lines(),
-                });
+            wiring.try_wait().or_else(|| self.try_wait()).map_or(Ok(()), Err)?;
+            if Instant::now() >= deadline {
+                return Ok(false);
             }
             sleep(POLL_PERIOD).await;
         }
-        Ok(())
+        Ok(true)
     }
 
-    pub(super) fn guards(&self) -> impl Iterator<Item = u32> {
-        self.0.iter().filter_map(|image| image.guard.pid())
+    pub(super) fn guards(&self) -> Vec<u32> {
+        self.0.iter().filter_map(|image| image.guard.pid()).collect()
     }
 
     pub(super) fn parts(&self) -> &[RunningPart] {
         &self.0
-    }
-
-    /// Returns the guard that has made the network of a sealed program.
-    pub(super) fn first_guard(&self) -> Option<u32> {
-        self.guards().next()
     }
 
     pub(super) fn on_request(&mut self) {
@@ -192,34 +186,35 @@ async fn has_ended(image: &mut RunningPart, is_live: bool) -> bool {
     image.guard.write_input(&GuardMessage::Live(is_live).encode()).await.is_err()
 }
 
-/// Whether a process listens on one of these ports, in a guard's network. The tables begin with the
-/// listeners.
-pub(super) fn is_listening(guard: u32, ports: &[u16]) -> bool {
-    let listening_port = |line: String| {
-        let mut fields = line.split_whitespace();
-        let (_address, port) = fields.nth(1)?.rsplit_once(':')?;
-        if fields.nth(1)? == LISTENING { u16::from_str_radix(port, 16).ok() } else { None }
-    };
-    let tables = ["tcp", "tcp6"].map(|name| File::open(format!("/proc/{guard}/net/{name}")));
-    tables.into_iter().flatten().any(|table| {
-        let lines = BufReader::new(table).lines().skip(1).map_while(Result::ok);
-        lines.map_while(listening_port).any(|port| ports.contains(&port))
-    })
+/// Waits until an image has gone without a new listener for long enough, and runs its timers.
+async fn wait_for_quiet(
+    expected: &[u16],
+    view: &ListenerView,
+    timeline: Option<&Timeline>,
+    guards: Vec<u32>,
+) {
+    let mut watch = PortWatch::new(expected);
+    if let Some(timeline) = timeline {
+        return timeline.lock().await.run_until(|now| watch.end(&view.list(), now)).await;
+    }
+    let mut clock = RestClock::default();
+    loop {
+        sleep(POLL_PERIOD).await;
+        let now = clock.look(&guards);
+        if watch.end(&view.list(), now) <= now {
+            return;
+        }
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::program::Port;
-    use std::net::TcpListener;
-
-    #[test]
-    fn a_listener_is_found_without_a_connection() {
-        let port = Port::claim().unwrap();
-        assert!(!is_listening(std::process::id(), &[port.number()]));
-        let listener = TcpListener::bind(("127.0.0.1", port.number())).unwrap();
-        assert!(is_listening(std::process::id(), &[1, port.number()]));
-        listener.set_nonblocking(true).unwrap();
-        assert!(listener.accept().is_err());
+impl RunningPart {
+    fn timeout_error(&self, after: Duration, missing: Option<MissingPorts>) -> ProgramError {
+        let output = self.output.last_lines();
+        let Some(missing) = missing else {
+            let command = self.command.clone();
+            let port = self.seen_port;
+            return ProgramError::NotListening { command, port, image_port: None, after, output };
+        };
+        ProgramError::PortsClosed { missing: missing.into(), after, output }
     }
 }

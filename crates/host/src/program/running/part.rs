@@ -4,6 +4,7 @@ use super::{
     idle,
     output::ProgramOutput,
     timeline::{Timeline, with_timers},
+    wiring::PartWiring,
 };
 use crate::{
     agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
@@ -75,8 +76,6 @@ pub(super) struct Part {
 /// A part whose folders were checked. No process may use those before it starts.
 pub(super) struct PreparedPart {
     pub(super) part: Part,
-    /// If the program is sealed, the guard whose network this part joins.
-    pub(super) network_of: Option<u32>,
     /// `None` without the mechanism `timers`.
     pub(super) timeline: Option<Timeline>,
     command: PreparedCommand,
@@ -87,6 +86,8 @@ pub(super) struct RunningPart {
     pub(super) command: String,
     /// The port on which it believes that it listens.
     pub(super) seen_port: u16,
+    /// The port on which it really does.
+    pub(super) port: u16,
     pub(super) guard: Child,
     pub(super) output: ProgramOutput,
     pub(super) is_traced: bool,
@@ -95,7 +96,7 @@ pub(super) struct RunningPart {
     pub(super) clock_file: Option<ClockFile>,
     timeline: Option<Timeline>,
     outside_writes: Option<OutsideWrites>,
-    _ports: ProgramPorts,
+    _ports: Option<ProgramPorts>,
     _system_watch: Option<std::sync::mpsc::Sender<()>>,
 }
 
@@ -127,6 +128,20 @@ impl Part {
 
     pub(super) fn is_further(&self) -> bool {
         self.name != DumpRules::OWN
+    }
+
+    /// Returns the ports on which it listens in a network of its own. The first gets requests.
+    pub(super) fn expected_ports(&self) -> Vec<u16> {
+        if self.is_further() {
+            return self.exposed.clone();
+        }
+        vec![self.image.as_ref().map_or(AGREED_PORT, |image| image.port)]
+    }
+
+    /// Returns those ports with its host name, if it has one.
+    pub(super) fn named_ports(&self) -> Vec<(u16, String)> {
+        let name = self.image.as_ref().and_then(|image| image.folders.host_name.clone());
+        self.expected_ports().into_iter().filter_map(|port| Some((port, name.clone()?))).collect()
     }
 
     /// Returns `None` unless it runs an image.
@@ -194,7 +209,7 @@ impl Part {
             command.variables.push(("QUORATE_STATE_FOLDERS", self.list_state_folders()));
         }
         command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
-        Ok(PreparedPart { part: self, network_of: None, timeline: None, command })
+        Ok(PreparedPart { part: self, timeline: None, command })
     }
 
     /// The interpreter is named, because the data folder may forbid executing files.
@@ -221,41 +236,42 @@ impl PreparedPart {
     /// Starts its guard, and lets it begin.
     pub(super) async fn start(
         self,
-        ports: ProgramPorts,
+        wiring: PartWiring,
         is_worker: bool,
     ) -> Result<RunningPart, ProgramError> {
         let plan = &self.part.plan;
         let messages = plan.tracer_start(is_worker)?;
         let mut running =
-            self.spawn_timed(ports).await.map_err(|error| plan.start_error(&error))?;
+            self.spawn_timed(wiring).await.map_err(|error| plan.start_error(&error))?;
         for message in messages {
             running.tell_tracer(message).await;
         }
         Ok(running)
     }
 
-    async fn spawn_timed(&self, ports: ProgramPorts) -> io::Result<RunningPart> {
-        let Some(timeline) = &self.timeline else { return self.spawn(ports, None) };
+    async fn spawn_timed(&self, wiring: PartWiring) -> io::Result<RunningPart> {
+        let Some(timeline) = &self.timeline else { return self.spawn(wiring, None) };
         let timer_file = TimerFile::create()?;
-        let mut running = self.spawn(ports, Some(timer_file.paths()))?;
+        let mut running = self.spawn(wiring, Some(timer_file.paths()))?;
         timeline.lock().await.add(&mut running, timer_file)?;
         Ok(running)
     }
 
-    fn spawn(&self, claimed: ProgramPorts, timers: Option<TimerPaths>) -> io::Result<RunningPart> {
+    fn spawn(&self, wiring: PartWiring, timers: Option<TimerPaths>) -> io::Result<RunningPart> {
+        let PartWiring { claimed, place, other_ports } = wiring;
         let Part { plan, image, script, .. } = &self.part;
         let image = image.as_ref();
         let rules = plan.rules();
         let is_traced = rules.has(Mechanism::Trace);
-        let usual_port = if is_traced { AGREED_PORT } else { claimed.main.number() };
+        let claimed_port = claimed.as_ref().map(|claimed| claimed.main.number());
+        let usual_port = claimed_port.filter(|_port| !is_traced).unwrap_or(AGREED_PORT);
         let port = image.map_or(usual_port, |image| image.port);
+        let real_port = claimed_port.unwrap_or(port);
+        let subnet = place.as_ref().and_then(|place| Some(place.own.as_ref()?.0.clone()));
         image.iter().try_for_each(|image| image.command.restore_stop_signal())?;
-        let mut sandbox = Sandbox::of(plan, &claimed, image)?;
-        if let Some(sandbox) = &mut sandbox {
-            sandbox.network_of = self.network_of;
-        }
+        let sandbox = Sandbox::of(plan, claimed.as_ref(), place, image)?;
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
-        let behaviour = rules.behaviour();
+        let behaviour = plan.behaviour();
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast =
             is_traced && behaviour.has_clock_file && !rules.has(Mechanism::FixedAddresses);
@@ -267,10 +283,13 @@ impl PreparedPart {
             _ => None,
         };
         let traced = is_traced.then(|| TracedProgram {
-            port: claimed.main.number(),
+            port: real_port,
             seen_port: port,
-            spare_ports: claimed.spares(),
-            exposed_ports: claimed.exposed.table(),
+            spare_ports: claimed.iter().flat_map(ProgramPorts::spares).collect(),
+            exposed_ports: claimed.iter().flat_map(|claimed| claimed.exposed.table()).collect(),
+            subnet,
+            expected_ports: self.part.expected_ports(),
+            other_ports,
             announces_end: self.part.is_further() && script.is_none(),
             folders,
             clock_file: clock_file.as_ref().map(ClockFile::path),
@@ -296,6 +315,7 @@ impl PreparedPart {
         Ok(RunningPart {
             command: self.describe(port),
             seen_port: port,
+            port: real_port,
             guard,
             output,
             is_traced,
@@ -382,7 +402,7 @@ impl ProgramPlan {
     /// Returns what the tracer has to know, as far as it is equal at every start.
     fn traced(&self, image: Option<&ImageStart>) -> TracedProgram {
         let rules = self.rules();
-        let mut behaviour = rules.behaviour();
+        let mut behaviour = self.behaviour();
         // Otherwise a crash just after an answer would stop every replay.
         behaviour.ends_with_servers &= !self.saving.survives_crashes;
         TracedProgram {

@@ -1,10 +1,9 @@
 //! Runs a program's dump scripts, each once and in the sandbox of its image.
 
-use super::{Program, part::Part, timeline::with_timers};
+use super::{Program, part::Part, timeline::with_timers, wiring::Wiring};
 use crate::{
     program::{
         DumpRules, FilesError, Profile, ProgramError, ProgramPlan, ScriptFailure, files,
-        port::ProgramPorts,
         sandbox::{NOT_CONFINED, stop::Stopped},
         versions::{ProgramVersions, image::further::remove_others},
     },
@@ -83,17 +82,18 @@ impl Program {
         let run = part.with_script(script, verb);
         let prepare = move |plan: &ProgramPlan| Ok((run.prepare()?, plan.script_timeout()));
         let (mut prepared, limit) = self.in_background(prepare).await?;
-        let ports = ProgramPorts::claim(self.plan.rules(), false);
-        let ports = ports.map_err(|error| self.plan.start_error(&error))?;
+        let mut wiring = Wiring::start(&self.plan, &[]).await?;
         let file_times = self.plan.watch_times(self.plan.start_time());
-        let timeline = self.plan.timeline();
+        let timeline = self.plan.timeline(&wiring).await;
         prepared.timeline.clone_from(&timeline);
-        let mut running = prepared.start(ports, false).await?;
+        let mut running = prepared.start(wiring.of_part(part, false)?, false).await?;
         let is_late =
             timeout(limit, with_timers(timeline, || true, running.guard.wait())).await.is_err();
         running.stop().await;
         let (stopped, output) = running.outcome();
         drop(running);
+        let is_lost = wiring.try_wait().is_some();
+        wiring.stop().await;
         let home = part.plan.home.clone();
         let finish = move |_plan: &ProgramPlan| {
             files::clear_temporary(&home)?;
@@ -104,6 +104,7 @@ impl Program {
         };
         self.in_background(finish).await?;
         let failure = match stopped {
+            _ if is_lost => ScriptFailure::Lost,
             _ if is_late => ScriptFailure::TimedOut(limit),
             Stopped::Clean => return Ok(()),
             Stopped::Earlier if !output.contains(NOT_CONFINED) => ScriptFailure::Failed,

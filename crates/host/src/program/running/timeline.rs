@@ -19,6 +19,7 @@ use quorate_types::UnixMillis;
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, MutexGuard},
+    task::yield_now,
     time::{Instant, sleep},
 };
 
@@ -105,6 +106,11 @@ impl TimedGuard {
     fn show(&mut self, time: LoggedTime) -> io::Result<()> {
         self.timer_file.show(time)?;
         self.clock_file.iter_mut().try_for_each(|clock_file| clock_file.show(time))
+    }
+
+    fn knows_deadlines(&self) -> bool {
+        let report = self.report();
+        report.is_current && !report.is_held
     }
 
     /// A guard that has not served its orders has ended, or will report again.
@@ -213,6 +219,31 @@ impl Timers {
                 }
                 self.settler.wait_briefly(LOOK_PERIOD_MIN).await;
             }
+        }
+    }
+
+    /// Lets time pass as fast as real time, until the time that `end_at` returns for the present.
+    /// That is asked only while the program rests, so all instances end at the same time.
+    pub(super) async fn run_until(&mut self, mut end_at: impl FnMut(Duration) -> Duration) {
+        let first_time = self.time.now;
+        let began = Instant::now();
+        loop {
+            let is_resting =
+                self.settler.wait_briefly(LOOK_PERIOD_MAX).await || self.settler.has_given_up();
+            if is_resting && self.guards.iter().all(TimedGuard::knows_deadlines) {
+                let end = end_at(self.time.now);
+                if end <= self.time.now {
+                    return;
+                }
+                let next = self.deadlines().first().map_or(end, |first| end.min(*first));
+                if next.saturating_sub(first_time) <= began.elapsed() {
+                    self.move_to(next);
+                    self.order(TimerOrder::At(next));
+                    yield_now().await;
+                    continue;
+                }
+            }
+            sleep(LOOK_PERIOD_MAX).await;
         }
     }
 

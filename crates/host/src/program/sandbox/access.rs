@@ -10,9 +10,14 @@ mod tests;
 
 use super::{
     SHARED, Sandbox,
+    network::files::{MACHINE_RESOLVER, NAME_SOURCES, of_names},
     seal::{is_socket, take_machine_sockets},
 };
-use crate::program::{Author, rules::user::USER_FILES};
+use crate::program::{
+    Author,
+    rules::user::USER_FILES,
+    subnet::{Position, Subnet},
+};
 use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,7 +42,6 @@ const SYSTEM: &[&str] = &[
     "/nix/store",
     "/proc",
     "/run/current-system",
-    "/run/systemd/resolve",
     "/sbin",
     "/snap",
     "/sys",
@@ -86,7 +90,9 @@ pub(crate) struct AccessList {
     /// The links that lead to those paths from outside, with their targets.
     pub(super) links: BTreeMap<PathBuf, PathBuf>,
     /// The files in which the program finds another text.
-    pub(super) replaced: Vec<(PathBuf, &'static str)>,
+    pub(super) replaced: Vec<(PathBuf, String)>,
+    /// The network of its own that it reads about, and its position there.
+    pub(super) own_network: Option<(Subnet, Position)>,
     /// The version's own root. Its entries join `open` once they are mounted.
     pub(super) root: Option<PathBuf>,
 }
@@ -108,8 +114,11 @@ impl AccessList {
             None => access.add_machine(sandbox, NeededPaths::of(sandbox, line, variable)),
         };
         let installed = access.follow_all(needs.installed.into_iter());
-        let named = needs.named.into_iter().chain(sandbox.exceptions.open.iter().cloned());
-        let named = access.follow_all(named);
+        let mut opened = sandbox.exceptions.open.clone();
+        if sandbox.behaviour.has_own_network {
+            access.add_network(sandbox, &mut opened);
+        }
+        let named = access.follow_all(needs.named.into_iter().chain(opened));
         // Backups and archives are wherever an operator put them, often in the replica's folder.
         let parents = closed.iter().filter_map(|path| path.parent());
         let mut found: BTreeSet<_> = parents.filter(|it| has_config(it)).map(Into::into).collect();
@@ -156,14 +165,45 @@ impl AccessList {
                 .installed
                 .extend(POSTGRES_SOCKETS.iter().chain(&DATABASE_SOCKETS).map(PathBuf::from));
         }
+        if !sandbox.behaviour.has_own_network {
+            needs.installed.insert(MACHINE_RESOLVER.into());
+        }
         if sandbox.maps_user() {
-            self.replaced =
-                USER_FILES.map(|(path, text)| (resolve(format!("/{path}")), text)).into();
-            self.replaced.retain(|(path, _)| path.is_file());
+            USER_FILES.iter().for_each(|(path, text)| self.replace(&format!("/{path}"), text));
         } else {
             needs.installed.extend(USER_SERVICES.map(PathBuf::from));
         }
         needs
+    }
+
+    /// Replaces the files that name hosts, even if an operator has `opened` the machine's.
+    fn add_network(&mut self, sandbox: &Sandbox, opened: &mut Vec<PathBuf>) {
+        self.own_network = sandbox.own_network().cloned();
+        let subnet = self.own_network.clone().map(|(subnet, _position)| subnet).unwrap_or_default();
+        let sources = (NAME_SOURCES.0, NAME_SOURCES.1.to_owned());
+        for (path, text) in of_names(&subnet).into_iter().chain([sources]) {
+            opened.retain(|other| other != Path::new(path));
+            // An image gets them in its overlay, where it can change them.
+            if sandbox.image.is_none() {
+                self.replace(path, &text);
+            }
+        }
+        opened.retain(|path| !resolve(path).starts_with(MACHINE_RESOLVER));
+    }
+
+    /// A root gets the file in any case. No file can be added to a folder of the machine.
+    fn replace(&mut self, path: &str, text: &str) {
+        if self.root.is_some() {
+            self.replaced.push((path.into(), text.to_owned()));
+        } else if Path::new(path).is_file() {
+            self.replaced.push((resolve(path), text.to_owned()));
+        }
+    }
+
+    /// Whether the program finds the machine's file at this path, which has no links.
+    pub(in crate::program) fn shows(&self, path: &Path) -> bool {
+        self.open.iter().any(|open| path.starts_with(open))
+            && self.replaced.iter().all(|(replaced, _text)| replaced != path)
     }
 
     /// Builds the part of the list that every program gets.

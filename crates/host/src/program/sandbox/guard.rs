@@ -14,8 +14,8 @@
 
 use super::{
     Probe, Sandbox, descriptors, first, launch, mounts,
+    network::{NetworkPlan, holder},
     old_stop::OldStop,
-    seal,
     stop::Stopped,
     supervisor::{self, Ended, StopRules, supervise},
 };
@@ -60,8 +60,8 @@ pub(crate) enum ProcessRole {
     Init(GuardedJob, Option<Sandbox>),
     /// The process that becomes an image's entrypoint, as process 1.
     First(GuardedJob, Sandbox),
-    /// The way into the network of a sealed program.
-    Relay { guard: u32, port: u16 },
+    /// The process that makes a private network, and holds it.
+    Holder(NetworkPlan),
     /// A probe of a kernel feature.
     Probe(Probe),
 }
@@ -167,7 +167,7 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
         ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
         ProcessRole::Init(job, sandbox) => init(job, sandbox),
         ProcessRole::First(job, sandbox) => first::run(&job, &sandbox),
-        ProcessRole::Relay { guard, port } => seal::relay(guard, port),
+        ProcessRole::Holder(plan) => holder::run(plan),
         ProcessRole::Probe(probe) => {
             let outcome = probe.run();
             let code = i32::from(outcome.is_err());

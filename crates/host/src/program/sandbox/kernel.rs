@@ -8,10 +8,12 @@ use super::{
     access::AccessList,
     filter::{self, Fallbacks, UserCalls},
     guard::{ProcessRole, fix_addresses},
-    mounts, overlay, seal,
+    mounts,
+    network::{NetworkPlan, namespaces::Namespaces},
+    overlay,
     supervisor::wait_for_tracer,
 };
-use crate::program::edition::Behaviour;
+use crate::program::{edition::Behaviour, subnet::Subnet};
 use landlock::{
     ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,
 };
@@ -71,9 +73,11 @@ pub(in crate::program) enum Probe {
     Trace,
     Traced,
     FixedAddresses,
+    /// The network of an older edition's rehearsal, and one of its own.
     Seal {
         maps_user: bool,
     },
+    Network,
 }
 
 /// The mechanisms that [`LIMIT`] allows.
@@ -204,8 +208,10 @@ impl Probe {
             }
             Self::FixedAddresses => fix_addresses().map(|()| String::new()),
             Self::Seal { maps_user } => {
-                mounts::prepare(false, maps_user, CapabilitySet::empty())?;
-                seal::isolate().map(|()| String::new())
+                Namespaces::create(&NetworkPlan::Shared { maps_user }).and(Ok(String::new()))
+            }
+            Self::Network => {
+                Namespaces::create(&NetworkPlan::Own(Subnet::default())).and(Ok(String::new()))
             }
             Self::Mounts { pids } => mounts::enter(&mut AccessList::of_system()?, None, None, pids)
                 .map(|()| String::new()),

@@ -6,7 +6,11 @@
 //! that is mounted below it, so nothing is mounted there. If the program needs the shared `/tmp/x`,
 //! that is mounted at `/.host/tmp/x`, and `/tmp/x` links to it.
 
-use super::{super::files, AccessList, SHARED};
+use super::{
+    super::files,
+    AccessList, SHARED,
+    network::files::{cover_devices, write_fixed},
+};
 use crate::program::rules::user::AGREED_ID;
 use rustix::{
     fs::{AtFlags, CWD, Mode, StatxFlags, statx},
@@ -55,16 +59,7 @@ pub(super) const HOST: &str = "/.host";
 /// Gives the next child of this process the right to mount, and with `pids` the process id 1.
 /// With `maps_user`, both become the agreed user. The child also gets the capabilities `further`.
 pub(super) fn prepare(pids: bool, maps_user: bool, further: CapabilitySet) -> io::Result<()> {
-    if maps_user || !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
-        let user = geteuid().as_raw();
-        let group = getegid().as_raw();
-        unshare(UnshareFlags::NEWUSER).map_err(context("a user namespace"))?;
-        let map = |own| format!("{} {own} 1", if maps_user { AGREED_ID } else { own });
-        let settings =
-            [("setgroups", "deny".to_owned()), ("uid_map", map(user)), ("gid_map", map(group))];
-        for (name, text) in settings {
-            fs::write(format!("/proc/self/{name}"), text).map_err(context("a user namespace"))?;
-        }
+    if enter_user_namespace(maps_user)? {
         // Only an ambient capability survives `exec` for a user who is not root.
         let inheritable = CapabilitySet::SYS_ADMIN | further;
         set_capabilities(None, CapabilitySets { inheritable, ..capabilities(None)? })?;
@@ -73,6 +68,24 @@ pub(super) fn prepare(pids: bool, maps_user: bool, further: CapabilitySet) -> io
         }
     }
     if pids { prepare_process_one() } else { Ok(()) }
+}
+
+/// Gives this process the right to make other namespaces. Returns whether that took a user
+/// namespace. With `maps_user`, it always does, and the process becomes the agreed user.
+pub(super) fn enter_user_namespace(maps_user: bool) -> io::Result<bool> {
+    if !maps_user && capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
+        return Ok(false);
+    }
+    let user = geteuid().as_raw();
+    let group = getegid().as_raw();
+    unshare(UnshareFlags::NEWUSER).map_err(context("a user namespace"))?;
+    let map = |own| format!("{} {own} 1", if maps_user { AGREED_ID } else { own });
+    let settings =
+        [("setgroups", "deny".to_owned()), ("uid_map", map(user)), ("gid_map", map(group))];
+    for (name, text) in settings {
+        fs::write(format!("/proc/self/{name}"), text).map_err(context("a user namespace"))?;
+    }
+    Ok(true)
 }
 
 /// Gives the next child of this process the process id 1.
@@ -168,9 +181,10 @@ fn build(
     }
     for (number, (path, text)) in access.replaced.iter().enumerate() {
         let source = PathBuf::from(format!("/text-{number}"));
-        fs::write(&source, text)?;
-        bind(&source, &below(NEW, path))?;
+        write_fixed(&source, text)?;
+        bind(&source, &path_in_new_root(path)?)?;
     }
+    access.own_network.iter().try_for_each(|(_subnet, position)| cover_devices(*position))?;
     // One mount holds all of the program's folders, so that it can rename files between them.
     writable.extend(home.map(path_in_new_root).transpose()?);
     if pids {

@@ -8,13 +8,16 @@
 use super::{
     AccessList,
     mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
+    network::files::{cover_devices, of_names, write_fixed},
 };
 use crate::program::{
     files,
     files::lookup::Lookup as _,
     image_parts::{FURTHER_FOLDER, ImageFolders, Volume},
     rules::mechanism::{AGREED_HOME, REAPER_PATH},
+    subnet::Subnet,
 };
+use quorate_system::files::ignore_not_found;
 use rustix::{
     mount::{MountPropagationFlags, mount, mount_change},
     thread::CapabilitySet,
@@ -25,6 +28,7 @@ use std::{
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::Command,
+    time::SystemTime,
 };
 
 /// An overlay works with the rights of its creator, who must enter a folder without any mode.
@@ -57,7 +61,10 @@ pub(super) fn enter(
     let home = below(OLD, &home.canonicalize()?);
     mounts::in_new_root(|| {
         mount_overlay(&below(OLD, root), &home)?;
-        add_hosts(&image.hosts).map_err(context("/etc/hosts"))?;
+        match &access.own_network {
+            Some((subnet, _position)) => write_names(subnet).map_err(context("/etc"))?,
+            None => add_hosts(&image.hosts).map_err(context("/etc/hosts"))?,
+        }
         let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
         for folder in ["/dev", AGREED_HOME] {
             mount_tmpfs(&in_new_root(folder), c"mode=755")?;
@@ -78,6 +85,7 @@ pub(super) fn enter(
             bind(&source, &target)?;
             writable.extend(is_writable.then_some(target));
         }
+        access.own_network.iter().try_for_each(|(_subnet, position)| cover_devices(*position))?;
         if image.holds_further {
             // The program can neither read nor rename what a mount covers.
             mount_tmpfs(&files::work(&in_new_root(AGREED_HOME)).join(FURTHER_FOLDER), c"mode=755")?;
@@ -87,6 +95,19 @@ pub(super) fn enter(
         mount_change(NEW, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
         mounts::make_read_only(&writable)
     })
+}
+
+/// Replaces the image's files that name hosts, as a container runtime does. They may be links.
+fn write_names(subnet: &Subnet) -> io::Result<()> {
+    let folder = resolved(Path::new("/etc"))?;
+    let time = folder.metadata().map_or(Ok(SystemTime::UNIX_EPOCH), |found| found.modified())?;
+    fs::create_dir_all(&folder)?;
+    for (path, text) in of_names(subnet) {
+        let path = folder.join(Path::new(path).file_name().unwrap_or_default());
+        ignore_not_found(fs::remove_file(&path))?;
+        write_fixed(&path, &text)?;
+    }
+    files::set_time(&folder, time)
 }
 
 /// Lets these names lead to the loopback. The file keeps its time, and changes only in the overlay.

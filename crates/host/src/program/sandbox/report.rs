@@ -12,11 +12,11 @@ use tracing::warn;
 
 impl KernelFeatures {
     /// Returns the protections that apply to a program with these exceptions.
-    pub fn status(&self, exceptions: &SandboxExceptions) -> SandboxStatus {
+    pub fn status(&self, exceptions: &SandboxExceptions, has_own_network: bool) -> SandboxStatus {
         let fallbacks = Fallbacks::of(self, exceptions);
         let mut enforced = Vec::new();
         let mut not_enforced = Vec::new();
-        for (name, is_enforced, reason) in self.protections(fallbacks) {
+        for (name, is_enforced, reason) in self.protections(fallbacks, has_own_network) {
             if is_enforced {
                 enforced.push(name.to_owned());
             } else {
@@ -42,9 +42,14 @@ impl KernelFeatures {
     }
 
     /// Returns each protection's name, whether it is enforced, and the consequence if it is not.
-    fn protections(&self, fallbacks: Fallbacks) -> [(&'static str, bool, &'static str); 8] {
+    fn protections(
+        &self,
+        fallbacks: Fallbacks,
+        has_own_network: bool,
+    ) -> [(&'static str, bool, &'static str); 8] {
         let abi = self.landlock;
         let mounts = self.has_mounts();
+        let is_private = mounts && has_own_network;
         let signals = if fallbacks.signals {
             "seccomp protects only processes and threads that ran before the program; the rest \
              needs Linux 6.12 or namespaces"
@@ -71,12 +76,12 @@ impl KernelFeatures {
             ),
             (
                 "abstract-sockets",
-                abi >= ABI_SCOPES || fallbacks.sockets,
+                is_private || abi >= ABI_SCOPES || fallbacks.sockets,
                 "the program can connect to sockets without a path; needs Linux 6.12",
             ),
             (
                 "tcp-ports",
-                abi >= ABI_PORTS && self.seccomp,
+                is_private || abi >= ABI_PORTS && self.seccomp,
                 "the program can connect to operations listeners and other instances; needs Linux \
                  6.7 and seccomp",
             ),
@@ -93,7 +98,7 @@ impl KernelFeatures {
     /// Refuses a system on which a stranger's program could reach its user's files or sockets.
     pub fn check_holds_stranger(&self, exceptions: &SandboxExceptions) -> io::Result<()> {
         let essential = ["files", "truncation", "file-modes", "unix-sockets"];
-        let gaps = self.status(exceptions).not_enforced;
+        let gaps = self.status(exceptions, false).not_enforced;
         match gaps.iter().find(|gap| essential.contains(&gap.name.as_str())) {
             Some(gap) => Err(io::Error::other(format!("nobody trusts it, and {}", gap.reason))),
             None => Ok(()),
@@ -101,10 +106,14 @@ impl KernelFeatures {
     }
 
     /// Logs what is not enforced, once per process.
-    pub(in crate::program) fn warn_once(&self, exceptions: &SandboxExceptions) {
+    pub(in crate::program) fn warn_once(
+        &self,
+        exceptions: &SandboxExceptions,
+        has_own_network: bool,
+    ) {
         static WARNED: Once = Once::new();
         WARNED.call_once(|| {
-            let status = self.status(exceptions);
+            let status = self.status(exceptions, has_own_network);
             for SandboxGap { name, reason } in &status.not_enforced {
                 warn!(code = "sandbox-gap", "the sandbox does not enforce {name}: {reason}");
             }
@@ -126,7 +135,8 @@ mod tests {
         let no_mounts = (!mounts).then(String::new);
         let kernel =
             KernelFeatures { landlock, seccomp, no_mounts, pids: mounts && landlock < ABI_SCOPES };
-        let status = kernel.status(&SandboxExceptions { open: Vec::new(), allow: allow.to_vec() });
+        let status =
+            kernel.status(&SandboxExceptions { open: Vec::new(), allow: allow.to_vec() }, false);
         assert_eq!(status.enforced.len() + status.not_enforced.len(), 8);
         status.not_enforced.into_iter().map(|gap| gap.name).collect::<Vec<_>>().join(" ")
     }
@@ -148,6 +158,12 @@ mod tests {
         assert_eq!(gaps(6, true, true, &both), "");
         assert_eq!(gaps(6, false, true, &both), "file-modes unix-sockets private-tmp");
         assert_eq!(gaps(9, false, true, &both), "file-modes private-tmp");
+    }
+
+    #[test]
+    fn a_network_of_its_own_closes_ports_and_abstract_sockets_on_every_kernel() {
+        let kernel = KernelFeatures { landlock: 1, seccomp: true, no_mounts: None, pids: true };
+        assert_eq!(kernel.status(&SandboxExceptions::default(), true).not_enforced, []);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! The Landlock rules of a program. It may read its access list, write to its own folders, and
-//! signal its own processes. It may not connect to the closed ports or to other instances.
+//! signal its own processes. On the machine's network, it may not connect to the closed ports or to
+//! other instances.
 
 use super::{super::files, AccessList, SHARED, Sandbox, kernel::ABI_SOCKETS, mounts::DEVICES};
 use landlock::{
-    ABI, Access as _, AccessFs, AccessNet, NetPort, Ruleset, RulesetAttr as _,
+    ABI, Access as _, AccessFs, AccessNet, BitFlags, NetPort, Ruleset, RulesetAttr as _,
     RulesetCreatedAttr as _, RulesetError, Scope, path_beneath_rules,
 };
 use std::{fs, ops::RangeInclusive, path::PathBuf};
@@ -29,7 +30,10 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
     if !sandbox.is_sealed() {
         read |= all & AccessFs::ResolveUnix;
     }
-    let network = AccessNet::from_all(abi);
+    let mut network = AccessNet::from_all(abi);
+    if sandbox.own_network().is_some() {
+        network = BitFlags::empty();
+    }
     let scopes = Scope::from_all(abi);
     let mut rules = Ruleset::default().handle_access(all)?;
     if !network.is_empty() {

@@ -173,6 +173,10 @@ fn add_agreed_values(rules: &mut Rules, behaviour: Behaviour) -> Result<(), Back
         let only_ipv6 = [(1, libc::IPPROTO_IPV6), (2, libc::IPV6_V6ONLY)];
         stop_at(rules, libc::SYS_setsockopt, &only_ipv6)?;
     }
+    if behaviour.has_own_network {
+        let has_address = SeccompRule::new(vec![SeccompCondition::new(4, Qword, Ne, 0)?])?;
+        rules.insert(libc::SYS_sendto, vec![has_address]);
+    }
     if behaviour.agrees_devices {
         add_devices(rules)?;
     }

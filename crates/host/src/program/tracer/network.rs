@@ -4,11 +4,14 @@
 //! the loopback, so instances on one machine stay apart. Its replica then has a fixed port too.
 //! A TCP connection to any other address is reported.
 //!
-//! In every edition, each listener is tied to the loopback device. So is a UDP socket on one of the
+//! Each listener is tied to the loopback device. So is a UDP socket on one of the
 //! program's ports. Other UDP sockets stay open, because resolvers bind them too.
+//!
+//! A network of its own needs neither: `own` has the rules that replace them.
 
 mod address;
 mod options;
+mod own;
 mod sealed;
 mod table;
 
@@ -21,6 +24,7 @@ use crate::{
 };
 use address::Address;
 use options::SocketOption;
+use own::OwnNetwork;
 use rustix::{
     io::Errno,
     net::{AddressFamily, SocketType, bind, socket},
@@ -54,6 +58,8 @@ pub(super) struct Network {
     /// The agreed port, or that of an image.
     port: u16,
     table: PortTable,
+    /// With it, the table has only that port, which stays as it is.
+    own: Option<OwnNetwork>,
     gate_port: Option<u16>,
     is_sealed: bool,
     notices: Notices,
@@ -104,6 +110,7 @@ impl Network {
             behaviour: program.behaviour,
             port: program.seen_port,
             table: PortTable::new(program),
+            own: OwnNetwork::of(program),
             gate_port: program.gate_port,
             is_sealed: program.is_sealed,
             notices,
@@ -129,7 +136,7 @@ impl Network {
         }
         if self.is_sealed
             && call.number == libc::SYS_connect
-            && sealed::is_sealed_out(thread, at, length_at)
+            && sealed::is_sealed_out(thread, at, length_at, self.own.is_some())
         {
             self.notices.print(Notice::SealedOut);
         }
@@ -141,6 +148,13 @@ impl Network {
         Some(Action::Finish(match call.number {
             libc::SYS_bind => self.bind(thread, socket, Address::read(thread, at)?)?,
             libc::SYS_connect => self.connect(thread, socket, Address::read(thread, at)?)?,
+            // The filter stops only for an address, and only in a network of its own.
+            libc::SYS_sendto => {
+                let [.., target_at, _length] = call.arguments;
+                let target = Address::read(thread, target_at)?.value;
+                self.notices.print(self.own.as_mut()?.on_call(target, false)?);
+                return None;
+            }
             libc::SYS_accept | libc::SYS_accept4 if self.listeners.has(thread, socket) => {
                 AfterCall::Address(PendingAddress::Accepted(
                     at,
@@ -153,7 +167,7 @@ impl Network {
             libc::SYS_getpeername if self.behaviour.has_library => {
                 AfterCall::Address(PendingAddress::PeerOf(at, socket))
             }
-            libc::SYS_getsockname | libc::SYS_getpeername => {
+            libc::SYS_getsockname | libc::SYS_getpeername if self.own.is_none() => {
                 AfterCall::Address(PendingAddress::Own(at))
             }
             // The filter stops only for `IPV6_V6ONLY`.
@@ -177,7 +191,7 @@ impl Network {
         {
             return Some(SocketOption::NoDelay);
         }
-        if !self.opens_port(call) {
+        if self.own.is_some() || !self.opens_port(call) {
             return None;
         }
         if self.just_tied.has(thread, socket) {
@@ -219,6 +233,13 @@ impl Network {
         let is_usual =
             address.is_ipv4() && address.value == (Ipv4Addr::LOCALHOST, self.port).into();
         self.on_loopback.set(thread, socket, is_usual && self.behaviour.agrees_ports);
+        if let Some(own) = &mut self.own {
+            let asked = is_tcp(thread, socket).then_some(address.value.port())?;
+            self.listeners.set(thread, socket, asked == self.port);
+            let port = if asked == 0 { own.choose_port(is_free)? } else { asked };
+            own.on_bind(port).into_iter().for_each(|notice| self.notices.print(notice));
+            return if asked == 0 { address.set_port(port) } else { None };
+        }
         let (host, port) =
             address.is_local().then(|| (address.value.ip(), address.value.port()))?;
         if port == self.port {
@@ -246,6 +267,10 @@ impl Network {
     }
 
     fn connect(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
+        if let Some(own) = &mut self.own {
+            self.notices.print(own.on_call(address.value, is_tcp(thread, socket))?);
+            return None;
+        }
         let port = address.value.port();
         let real = if address.is_local() { self.table.real(port) } else { None };
         let is_gate = address.is_local() && self.gate_port == Some(port);
@@ -262,9 +287,15 @@ impl Network {
         }
     }
 
+    /// Reads an address, if it can have a port that instances must not see. In a network of its own,
+    /// every peer is an image or the replica.
+    fn read_local(&self, thread: Thread, at: u64) -> Option<Address> {
+        Address::read(thread, at).filter(|address| self.own.is_some() || address.is_local())
+    }
+
     /// Asks the kernel whether a socket is a connection on the agreed port. Its peer is at `at`.
     fn finds_connection(&mut self, thread: Thread, socket: u64, at: u64) -> Option<bool> {
-        let peer = Address::read(thread, at).filter(Address::is_local)?.value.port();
+        let peer = self.read_local(thread, at)?.value.port();
         // The kernel's search is slow, and the program's own calls are common.
         if [self.table.real(self.port), self.gate_port].contains(&Some(peer)) {
             return Some(false);
@@ -293,7 +324,7 @@ impl Network {
                 (at, true)
             }
         };
-        let address = Address::read(thread, at).filter(Address::is_local)?;
+        let address = self.read_local(thread, at)?;
         let seen = if is_peer { PEER_PORT } else { self.table.seen(address.value.port())? };
         address.set_port(seen).map(drop)
     }

@@ -223,7 +223,7 @@ impl ImageStart {
                     volumes: Volume::place_all(root.as_path(), rules)?,
                     holds_further: !hosts.is_empty(),
                     hosts,
-                    host_name: None,
+                    host_name: rules.name.clone(),
                 },
                 root: root.clone(),
                 records_volumes,

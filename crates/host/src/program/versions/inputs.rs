@@ -57,7 +57,9 @@ impl ProgramVersions {
         let image = ImageStart::of(self, &rules, line)?;
         let further = rules.with.iter().map(|further| FurtherStart::of(self, &rules, further));
         let mut further = further.collect::<Result<Vec<_>, _>>()?;
-        if let Some(image) = &image {
+        if let Some(image) = &image
+            && !rules.has_own_network()
+        {
             check_ports(
                 image.port,
                 further.iter().map(|start| (&*start.name, start.ports.clone())),

@@ -16,9 +16,10 @@ const ADDRESS_BYTES_MAX: u64 = 110;
 const OPTIONAL: [&str; 4] = ["/dev/log", "/var/run/nscd", "/var/lib/sss", "/run/systemd"];
 
 /// Whether the address of a `connect` is that of a name server, or of one of the machine's sockets.
-pub(super) fn is_sealed_out(thread: Thread, at: u64, length: u64) -> bool {
+/// In a network of its own, the live instance has the same name server.
+pub(super) fn is_sealed_out(thread: Thread, at: u64, length: u64, has_names: bool) -> bool {
     if let Some(address) = Address::read(thread, at) {
-        return address.value.port() == NAME_SERVER_PORT;
+        return !has_names && address.value.port() == NAME_SERVER_PORT;
     }
     let bytes = thread.read(at, length.min(ADDRESS_BYTES_MAX) as usize).unwrap_or_default();
     let name = bytes.get(2..).unwrap_or_default().split(|byte| *byte == 0).next();

@@ -19,7 +19,7 @@ impl ImageRules {
                 volumes.insert(Self::plain_volume(path)?);
             }
         }
-        Ok(Self { port, volumes, user: None })
+        Ok(Self { port, volumes, ..Self::default() })
     }
 
     /// Returns the path that a value of `--volume` names.

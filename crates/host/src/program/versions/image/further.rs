@@ -11,8 +11,8 @@
 
 use super::{ImageStart, volumes::create_folder, words};
 use crate::program::{
-    FilesError, FurtherImage, Image, Profile, RootId, files, image_parts::FURTHER_FOLDER,
-    parse_digest, versions::ProgramVersions,
+    FilesError, FurtherImage, Image, ImageConfig, Profile, RootId, files,
+    image_parts::FURTHER_FOLDER, parse_digest, versions::ProgramVersions,
 };
 use quorate_types::Digest;
 use std::{
@@ -33,7 +33,7 @@ pub(crate) struct FurtherStart {
     /// What it would have as a version of its own.
     pub(crate) command: String,
     pub(crate) image: ImageStart,
-    /// The TCP ports that it exposes.
+    /// The TCP ports on which it is expected to listen.
     pub(crate) ports: Vec<u16>,
 }
 
@@ -55,7 +55,7 @@ impl FurtherStart {
             return Err(missing());
         }
         let config = store.roots().image_config(id)?;
-        let ports = config.exposed_ports();
+        let ports = further.expected_ports(&config);
         let rules =
             version.of_further(further, Some(*ports.first().ok_or_else(|| no_port(&name))?));
         rules.unpacked_root().into_iter().try_for_each(|root| store.roots().unpack(root))?;
@@ -74,9 +74,13 @@ impl FurtherImage {
             .map_err(|reason| FilesError::Options(reason.replace("--run", "--with-run")))
     }
 
+    fn expected_ports(&self, config: &ImageConfig) -> Vec<u16> {
+        self.ports.clone().map_or_else(|| config.exposed_ports(), Vec::from_iter)
+    }
+
     /// Checks that its image could start.
     pub fn check_start(&self, image: &Image) -> Result<(), FilesError> {
-        let port = image.config.exposed_ports().first().copied();
+        let port = self.expected_ports(&image.config).first().copied();
         image.config.line(self.run.clone()).map_err(|_reason| no_command(&self.name))?;
         image.check(&self.rules(Some(port.ok_or_else(|| no_port(&self.name))?)))
     }
@@ -84,7 +88,7 @@ impl FurtherImage {
 
 fn no_port(name: &str) -> FilesError {
     FilesError::Options(format!(
-        "the image {name:?} exposes no TCP port, so nothing could reach it; build it with EXPOSE"
+        "the image {name:?} exposes no TCP port; name one with --service-port {name}=PORT"
     ))
 }
 
@@ -99,8 +103,8 @@ pub(crate) fn folder_is_taken() -> FilesError {
     ))
 }
 
-/// Checks that the program's port and those that its further images expose all differ, because all
-/// names lead to one address.
+/// Checks that the program's port and those that its further images expose all differ. Without a
+/// network of its own, all names lead to one address.
 pub fn check_ports<'a>(
     own: u16,
     further: impl Iterator<Item = (&'a str, Vec<u16>)>,
@@ -111,7 +115,7 @@ pub fn check_ports<'a>(
             if let Some(other) = owners.insert(port, format!("{name:?}")) {
                 return Err(FilesError::Options(format!(
                     "{other} and {name:?} both have the port {port}, but all images share one \
-                     address; build one of them with another port"
+                     address; use --edition 5, or build one of them with another port"
                 )));
             }
         }

@@ -1,0 +1,90 @@
+//! The process that makes a network, and serves it until the replica closes its standard input.
+
+use super::{
+    NetworkPlan,
+    channel::{self, Family, NamespaceReport, Report},
+    drop_capabilities,
+    names::NameServer,
+    namespaces::Namespaces,
+};
+use crate::program::subnet::Subnet;
+use landlock::{ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, Scope};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+use std::{
+    convert::Infallible,
+    io::{self, ErrorKind, stdin},
+    os::fd::{AsFd, AsRawFd as _},
+    process::exit,
+};
+
+/// How many sockets the replica gets at a time.
+const BATCH: usize = 32;
+const _: () = assert!(BATCH <= channel::DESCRIPTORS_MAX);
+
+/// Runs this process as the holder.
+pub(in crate::program::sandbox) fn run(plan: NetworkPlan) -> io::Result<Infallible> {
+    let network = match Namespaces::create(&plan).and_then(|made| confine().and(Ok(made))) {
+        Ok(network) => network,
+        Err(error) => {
+            channel::send(stdin(), &Report::Err(error.to_string()), &[])?;
+            exit(1)
+        }
+    };
+    report(&network)?;
+    let mut names = NameServer::new(match plan {
+        NetworkPlan::Own(subnet) => subnet,
+        NetworkPlan::Shared { .. } => Subnet::default(),
+    });
+    let channel = stdin();
+    let servers = Vec::from_iter(network.images.iter().flat_map(|image| &image.name_server));
+    let sources = servers.iter().map(AsFd::as_fd).chain([channel.as_fd()]);
+    let mut sources = Vec::from_iter(sources.map(|source| PollFd::new(source, PollFlags::POLLIN)));
+    loop {
+        while poll(&mut sources, PollTimeout::NONE) == Err(nix::Error::EINTR) {}
+        servers.iter().for_each(|socket| names.serve_one(socket));
+        match channel::receive(&channel) {
+            Ok((family, _none)) => send_sockets(family)?,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(_closed) => exit(0),
+        }
+    }
+}
+
+/// It parses what programs send, so it keeps no way to the replica's files and processes.
+fn confine() -> io::Result<()> {
+    let restrict = || {
+        let rules = Ruleset::default().handle_access(AccessFs::from_all(ABI::V6))?;
+        rules.scope(Scope::from_all(ABI::V6))?.create()?.restrict_self()
+    };
+    restrict().map_err(io::Error::other)?;
+    drop_capabilities()
+}
+
+/// The replica keeps everything open. So if this process is killed, no program gets an error that
+/// could enter a response before the replica notices.
+fn report(network: &Namespaces) -> io::Result<()> {
+    let mut descriptors = Vec::new();
+    let mut namespaces = Vec::new();
+    for image in &network.images {
+        descriptors.extend(image.tables.0.iter().map(AsFd::as_fd));
+        let descriptor = image.file.as_raw_fd();
+        namespaces.push(NamespaceReport { descriptor, tables: image.tables.0.len() });
+    }
+    descriptors.extend(network.hub.iter().map(AsFd::as_fd));
+    let servers = network.images.iter().flat_map(|image| &image.name_server);
+    descriptors.extend(servers.map(AsFd::as_fd));
+    channel::send(stdin(), &Report::Ok(namespaces), &descriptors)
+}
+
+/// Sends none if the kernel lacks the family.
+fn send_sockets(family: Family) -> io::Result<()> {
+    let number = match family {
+        Family::Ipv4 => AddressFamily::INET,
+        Family::Ipv6 => AddressFamily::INET6,
+    };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let create = |_count| socket_with(number, SocketType::STREAM, flags, None).ok();
+    let sockets = Vec::from_iter((0..BATCH).map_while(create));
+    channel::send(stdin(), &family, &Vec::from_iter(sockets.iter().map(AsFd::as_fd)))
+}

@@ -1,0 +1,91 @@
+//! The names and addresses in an instance's own network. They follow from its version alone, and
+//! logs replay through them, so `docs/internals/formats.md` defines each.
+
+use serde::{Deserialize, Serialize};
+use std::{
+    net::{Ipv4Addr, Ipv6Addr},
+    ops::RangeInclusive,
+};
+
+/// The addresses from which an image gets its requests. The first is that of Docker's bridge.
+pub(crate) const BRIDGE_PEER: Ipv4Addr = Ipv4Addr::new(172, 17, 0, 1);
+pub(crate) const BRIDGE_PEER_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xac11, 0, 0, 0, 0, 0, 1);
+
+/// Where each image finds the name server, as under Docker.
+pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// The ports that the kernel chooses. They lie above those that the tracer does.
+pub(crate) const EPHEMERAL_PORTS: RangeInclusive<u16> = 62_000..=u16::MAX;
+
+pub(crate) const DEVICE: &str = "eth0";
+pub(crate) const PREFIX_BITS: u8 = 24;
+
+/// A packet is as large as on the loopback, so a response crosses the bridge in as few.
+pub(crate) const MTU: u32 = 65_535;
+
+/// An image's place in the network. The program is first, and further images follow in order.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Position(pub(crate) u8);
+
+impl Position {
+    pub(crate) const PROGRAM: Self = Self(0);
+
+    pub(crate) fn address(self) -> Ipv4Addr {
+        Ipv4Addr::new(172, 18, 0, 2 + self.0)
+    }
+
+    pub(crate) fn hardware_address(self) -> [u8; 6] {
+        let [a, b, c, d] = self.address().octets();
+        [0x02, 0x42, a, b, c, d]
+    }
+
+    /// Some kernels put their tunnel devices into each new namespace, which take the low indexes.
+    pub(crate) fn device_index(self) -> u32 {
+        100 + u32::from(self.0)
+    }
+}
+
+/// The images of one network.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Subnet {
+    /// The program need not have a name.
+    pub(crate) program: Option<String>,
+    pub(crate) further: Vec<String>,
+}
+
+impl Subnet {
+    pub(crate) fn positions(&self) -> impl DoubleEndedIterator<Item = Position> + use<> {
+        (0..=self.further.len() as u8).map(Position)
+    }
+
+    /// Returns the images that have a name.
+    pub(crate) fn named(&self) -> impl Iterator<Item = (&str, Position)> {
+        let names = [self.program.as_ref()].into_iter().chain(self.further.iter().map(Some));
+        names.zip(self.positions()).filter_map(|(name, position)| Some((name?.as_str(), position)))
+    }
+
+    /// Finds an image by its name, in any letter case.
+    pub(crate) fn find(&self, name: &str) -> Option<Position> {
+        self.named().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, position)| position)
+    }
+
+    pub(crate) fn contains(&self, address: Ipv4Addr) -> bool {
+        self.positions().any(|position| position.address() == address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_does_not_depend_on_the_name_of_the_program() {
+        for program in [None, Some("web".to_owned())] {
+            let subnet = Subnet { program, further: vec!["db".into(), "cache".into()] };
+            assert_eq!(subnet.find("Cache").unwrap().address().to_string(), "172.18.0.4");
+            assert_eq!(subnet.find("web").is_some(), subnet.program.is_some());
+            let has = |last| subnet.contains(Ipv4Addr::new(172, 18, 0, last));
+            assert_eq!([1, 2, 4, 5].map(has), [false, true, true, false]);
+        }
+    }
+}
