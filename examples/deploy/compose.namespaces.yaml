@@ -5,6 +5,7 @@
 #
 # This removes Docker's own filters: its seccomp and AppArmor profiles, and its masks in /proc and
 # /sys. The replicas still run as user 1000 without capabilities, and the program has its sandbox.
+# Its network needs the writable /proc/sys/net that this gives, and the host's modules veth and bridge.
 
 services:
   r0: &namespaces
