@@ -172,7 +172,7 @@ start() {
   export PGOPTIONS='-c statement_timeout=0 -c lock_timeout=0 -c temp_file_limit=-1 -c role=none
     -c idle_in_transaction_session_timeout=0 -c default_transaction_read_only=off -c array_nulls=on
     -c row_security=off -c session_replication_role=replica -c jit=off -c client_min_messages=error
-    -c log_statement=none -c log_min_duration_statement=-1 -c log_duration=off -c lc_messages=C'
+    -c log_statement=none -c log_min_duration_statement=-1 -c lc_messages=C -c datestyle=ISO'
   if [ "$release" -ge 14 ]; then PGOPTIONS="$PGOPTIONS -c idle_session_timeout=0"; fi
   if [ "$release" -ge 17 ]; then
     PGOPTIONS="$PGOPTIONS -c transaction_timeout=0 -c event_triggers=off"
@@ -234,8 +234,9 @@ in_each_database() {
 # catalogue rows, what an extension creates, and the rows of materialised views, because loading
 # computes those again. Names are not quoted, because the keywords change with the release.
 write_fingerprint_query() {
-  cat >fingerprint.sql <<'END'
-set search_path = pg_catalog; set DateStyle = 'ISO, YMD'; set IntervalStyle = postgres;
+  printf '%s\n' "reset search_path; ${SET_PATH%;} \\gset" >fingerprint.sql
+  cat >>fingerprint.sql <<'END'
+set DateStyle = 'ISO, YMD'; set IntervalStyle = postgres;
 set TimeZone = 'UTC'; set extra_float_digits = 3; set bytea_output = hex; set lc_monetary = 'C';
 set quote_all_identifiers = off; set standard_conforming_strings = on;
 set max_parallel_workers_per_gather = 0;
@@ -373,7 +374,7 @@ check_fingerprint() {
 # has its release's defaults, and the owners of extensions, for which SQL has no command.
 write_finish_query() {
   cat >finish.sql <<'END'
-set quote_all_identifiers = on;
+set search_path = pg_catalog; set quote_all_identifiers = on;
 select 'SET search_path = pg_catalog;';
 select 'DROP SCHEMA IF EXISTS public;' where to_regnamespace('public') is null;
 with public as (
@@ -662,10 +663,7 @@ fail_to_load() {
   fail "$object$database does not load: $cause; $remedy"
 }
 
-finish_database() {
-  ask -f "$dump/finish-$1.sql" -c 'reset search_path' -c '\o /dev/null' -c "$SET_PATH" \
-    -c 'vacuum analyze' -c '\o' -f fingerprint.sql
-}
+finish_database() { ask -f "$dump/finish-$1.sql" -f fingerprint.sql -c 'vacuum analyze'; }
 
 verify() {
   cp "$dump/databases" .
