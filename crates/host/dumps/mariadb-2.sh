@@ -125,6 +125,7 @@ call_with_options() {
     --skip-log-bin --skip-log-error --skip-general-log --skip-slow-query-log \
     --loose-server-audit-logging=0 --loose-sql-error-log=OFF --loose-wsrep-on=0 \
     --enforce-storage-engine= --innodb-force-primary-key=0 --autocommit=1 --init-file=/dev/null \
+    --sql-safe-updates=0 --max-join-size=18446744073709551615 \
     --innodb-flush-log-at-trx-commit=0 --innodb-doublewrite=0 \
     --innodb-buffer-pool-load-at-startup=0 --innodb-buffer-pool-dump-at-shutdown=0
   eval "exec $program \"\$@\"" >"$temporary/log" 2>&1 </dev/null
@@ -147,9 +148,9 @@ start() {
   done
   call_with_options mariadbd "$options" "$@" "$socket" --pid-file="$temporary/pid" \
     --skip-networking --skip-grant-tables --skip-slave-start \
-    --max-allowed-packet=1G --max-statement-time=0 --max-join-size=18446744073709551615 \
+    --max-allowed-packet=1G --max-statement-time=0 \
     --net-read-timeout=86400 --net-write-timeout=86400 --wait-timeout=86400 \
-    --max-session-mem-used=9223372036854775807 --sql-safe-updates=0 --query-cache-type=0 \
+    --max-session-mem-used=9223372036854775807 --query-cache-type=0 \
     --secure-file-priv= --secure-timestamp=NO &
   server=$!
   until [ -S "$temporary/socket" ] &&
@@ -183,7 +184,8 @@ run() {
   file=$1
   shift
   ask "$@" <"$file" 2>"$temporary/errors" && return
-  error=$(sed -n 's/^ERROR \([0-9]*\) ([0-9A-Z]*) at line \([0-9]*\).*/\1 \2/p' "$temporary/errors")
+  error=$(sed -n '/^ERROR [0-9]/ { s/^ERROR \([0-9]*\) [^ ]* at line \([0-9]*\).*/\1 \2/p; q; }' \
+    "$temporary/errors")
   [ -n "$error" ] || fail "the server has ended during $verb; check its memory and the free space"
   object=$(head -n "${error##* }" "$file" | cut -b 1-500 | awk '
     /^USE `/ { database = substr($0, 5, length($0) - 5) "." }
@@ -265,8 +267,6 @@ where period <> '' group by name, implicit.field, implicit.position having not m
 create temporary table quorate_values (key (name(200))) engine = Aria collate utf8mb4_bin
 select *, replace(concat(name, '.', field), '\n', ' ') as label,
   type in ('enum', 'set', 'bit') as is_numbered,
-  concat('create or replace temporary table mysql.quorate_copy engine = Memory select ', field,
-    ' from ', name, ' limit 0;') as empty_copy,
   concat('cast(', case
     when type in ('float', 'double') then concat('cast(', field, ' as double)')
     when type in ('enum', 'set', 'bit') then concat('cast(', field, ' as unsigned)')
@@ -287,10 +287,12 @@ select name, number, period, replace(name, '\n', ' ') as label,
   group_concat(if(is_ordinal and not is_virtual, field, null) order by position) as ordinals
 from quorate_values where has_rows group by name, number, period;
 
--- The catalogue prints a default with six digits, or without characters of four bytes. So a new
--- row has to show it.
+-- The catalogue prints a default with six digits, or without characters of four bytes. Only a
+-- condition can read the real one from an empty table: an outer join gives NULL for NOT NULL.
 create temporary table quorate_defaults engine = Aria collate utf8mb4_bin
-select *, concat(empty_copy, ' insert into mysql.quorate_copy values ();') as new_row
+select *, concat('default(', field, ')') as real_default,
+  concat('set @value = null; do (select count(*) from ', name, ' where 0 > length(@value := ')
+    as reading
 from quorate_values
 where constant is not null and kind <> 'SEQUENCE'
   and type rlike '^((var)?(char|binary)|enum|set|float|double)$';
@@ -313,13 +315,14 @@ select concat('-- ', label, '\n', statement, ';') from (
   -- The first script may collect these statistics again.
   where name not rlike '^`mysql`.`(table|column|index)_stats`$'
   union all
-  select label, concat('execute immediate ', quote(concat('begin not atomic ', new_row,
-    ' select ', quote(label), ', ''default'', md5(', if(is_numbered, field, bytes),
-    ') from mysql.quorate_copy; end')))
+  select label, concat(reading, 'md5(', replace(bytes, field, real_default), '))); select ',
+    quote(label), ', ''default'', @value')
   from quorate_defaults
   union all
-  select label, concat('execute immediate ', quote(concat('begin not atomic ', empty_copy,
-    ' for number in 0..', commas, ' do insert into mysql.quorate_copy values (',
+  select label, concat('execute immediate ', quote(concat('begin not atomic ',
+    'create or replace temporary table mysql.quorate_copy engine = Memory select ', field, ' from ',
+    name, ' limit 0; for number in 0..', commas,
+    ' do insert into mysql.quorate_copy values (',
     if(type = 'set', '1 << number', 'number + 1'), '); end for; select ', quote(label),
     ', ''labels'', sum(crc32(concat(cast(', field, ' as unsigned), md5(', field,
     ')))) from mysql.quorate_copy; end')))
@@ -349,12 +352,16 @@ select concat('-- ', label, '\n', statement, ';') from (
     ' into outfile ''./quorate-dump/', @part, '/', number, ''' character set binary') as statement
   from quorate_rows left join quorate_keys using (name)
   union all
-  select label, concat('execute immediate ', quote(concat('begin not atomic ', new_row,
-    ' select concat(', quote(concat('-- ', label, '\nalter table ', name, ' alter ', field,
-    ' set default ')), ', ', if(type = 'float', concat('cast(', field, ' as double)'),
-    concat('''_', encoding, ' x'', quote(hex(', field, '))')), ', '';'') from mysql.quorate_copy',
-    if(type = 'float', concat(' where ', field, ' <> cast(', constant, ' as float)'), ''), '; end')))
-  from quorate_defaults where type = 'float' or type like '%char' and constant like '%?%'
+  -- Each ALTER TABLE rounds the defaults that it does not set.
+  select replace(name, '\n', ' '), concat(reading, 'concat_ws('','', ',
+    group_concat('concat(', quote(concat('alter ', field, ' set default ')), ', ',
+      if(type = 'float', concat('cast(', real_default, ' as double)'),
+        concat('''_', encoding, ' x'', quote(hex(', real_default, '))')), ')' order by position),
+    '))); select concat(',
+    quote(concat('-- ', replace(name, '\n', ' '), '\nalter table ', name, ' ')), ', @value, '';'')')
+  from quorate_defaults
+  where type = 'float' and constant <> '0' or type like '%char' and constant like '%?%'
+  group by name, reading
 ) as statements order by binary label, binary statement
 END
 }
@@ -397,12 +404,12 @@ plan() {
 # Fails unless a part has this fingerprint. Its statements must be planned.
 verify() {
   run "$temporary/$1-fingerprint" >"$temporary/found"
-  # A definition explains a difference better than the rows that follow from it.
+  # An unread default counts as a difference. Changed labels explain the rows that follow from them.
   difference=$(awk -F '\t' '
     { count[$0] += FILENAME == ARGV[1] ? 1 : -1; lines[NR] = $0 }
     END {
       for (at = 1; at <= NR; at++) {
-        if (!count[lines[at]]) continue
+        if (!count[lines[at]] && lines[at] !~ /\tdefault\tNULL$/) continue
         if (best == "" || lines[at] ~ /\tlabels\t/ && best !~ /\tlabels\t/) best = lines[at]
       }
       print best
@@ -563,6 +570,8 @@ save() {
   set --
   for table in $LOCAL_TABLES; do set -- "$@" "--ignore-table=mysql.$table"; done
   dump_definitions --skip-triggers "$@" --databases mysql >"$dump/system/definitions.sql"
+  ask -D mysql -e "select concat('alter database collate ', @@collation_database, ';')" \
+    >>"$dump/system/definitions.sql"
   set -- --all-databases --ignore-database=mysql
   dump_definitions --skip-triggers "$@" >"$dump/own/definitions.sql"
   dump_definitions --no-create-db --no-create-info "$@" >"$dump/triggers.sql"
