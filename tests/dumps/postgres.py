@@ -61,11 +61,13 @@ select format('select %L', '#' || to_json(oid::regclass::text)), case relkind
       where attrelid = c.oid and attnum > 0 and not attisdropped), oid::regclass) end
   from pg_class c where oid >= 16384 and relkind in ('r', 'm', 'S') \gexec
 \echo #large objects
-copy (select oid, lomowner::regrole, lomacl, md5(lo_get(oid)) from pg_largeobject_metadata) to stdout;
+copy (select oid, lomowner::regrole, lomacl, md5(lo_get(oid))
+  from pg_largeobject_metadata) to stdout;
 \echo #rights
 copy (
   with roles as (select rolname as who from pg_roles where oid >= 16384 union select 'public'),
-  rights as (select name || suffix as what, name from unnest(array['', ' with grant option']) suffix,
+  rights as (select name || suffix as what, name
+    from unnest(array['', ' with grant option']) suffix,
     unnest('{select, insert, update, delete, truncate, references, trigger, usage, create, connect,
       temporary, execute}'::text[]) name),
   relations as (select oid, relkind, relowner from pg_class where oid >= 16384
@@ -208,7 +210,9 @@ class Database:
             command if self.options else None,
             self.variables,
         )
-        require(not list(self.volume.rglob("postmaster.pid")), f"{verb} has left its server running")
+        require(
+            not list(self.volume.rglob("postmaster.pid")), f"{verb} has left its server running"
+        )
         if script == SECOND and verb == "load":
             self.space.dumped += result.returncode == 0
         return result.stderr if result.returncode else None
@@ -343,8 +347,10 @@ def check_counter(create: Create) -> None:
 def check_command(create: Create) -> None:
     """Loading needs a setting that only the command has."""
     database = create("busybox")
-    database.options = ["-c", "shop.motto=it's $HOME \\ \"*\"", "--port=5432", "-N", "20"]
+    database.options = ["-c", 'shop.motto=it\'s $HOME \\ "*"', "--port=5432", "-N", "20"]
+    database.options += ["-c", "shared_preload_libraries=pg_stat_statements,pg_prewarm"]
     before = database.fill(
+        "create extension pg_stat_statements;"
         "create table mottos (motto text check (motto = current_setting('shop.motto')));"
         "insert into mottos values (current_setting('shop.motto'));"
     )
@@ -370,7 +376,9 @@ def check_files(create: Create) -> None:
     database.variables = {"PGDATA": str(database.data)}
     database.run("save")
     files = {name for name, digest in hash_files(database.data).items() if digest}
-    others = {name for name in files if not name.startswith(("quorate-dump/", "postgresql.", "pg_"))}
+    others = {
+        name for name in files if not name.startswith(("quorate-dump/", "postgresql.", "pg_"))
+    }
     require(others == {"server.key", "conf.d/more.conf"}, f"the folder has {others}")
     database.data = database.volume / "18/docker"
     database.variables = {"PGDATA": str(database.data)}

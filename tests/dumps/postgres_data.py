@@ -189,7 +189,8 @@ ORDINARY = {
         create index on places using gist (ll_to_earth(latitude, longitude));
         create function plain(text) returns text language sql immutable
           as $$ select public.unaccent('public.unaccent', $1) $$;
-        select current_setting('server_version_num')::int < 170000 and not :is_upgraded as old \\gset
+        select current_setting('server_version_num')::int < 170000
+          and not :is_upgraded as old \\gset
         \\if :old
           create or replace function plain(text) returns text language sql immutable
             as $$ select unaccent($1) $$;
@@ -204,7 +205,8 @@ ORDINARY = {
         create table old_visits partition of visits for values from (minvalue) to ('2020-01-01');
         create table new_visits (note text, day date not null, id int not null);
         alter table visits attach partition new_visits default;
-        insert into visits (day, note) select date '2019-12-01' + n, n from generate_series(1, 60) n;
+        insert into visits (day, note)
+          select date '2019-12-01' + n, n from generate_series(1, 60) n;
         create table moods (mood mood, number int) partition by list (mood);
         create table sad_moods partition of moods for values in ('sad');
         create table other_moods partition of moods default;
@@ -280,7 +282,8 @@ class Hazard(NamedTuple):
 HAZARDS = {
     "a changed built-in object": Hazard(
         """create extension if not exists unaccent;
-        alter text search configuration french alter mapping for word with unaccent, french_stem;""",
+        alter text search configuration french
+          alter mapping for word with unaccent, french_stem;""",
         "french",
     ),
     "a built-in object without a mapping": Hazard(
@@ -288,9 +291,10 @@ HAZARDS = {
     ),
     "a check that old rows fail": Hazard(
         f"""create function cap() returns int language sql as 'select {SECRET}';
-        create table offers (price int check (price <= cap())); insert into offers values ({SECRET});
+        create table offers (price int check (price <= cap()));
+        insert into offers values ({SECRET});
         create or replace function cap() returns int language sql as 'select 1';""",
-        "offers",
+        "offers_price_check",
     ),
     "a check that quotes its value": Hazard(
         f"""create function fits(int) returns bool language sql as 'select true';
@@ -300,7 +304,8 @@ HAZARDS = {
         "pins",
     ),
     "a foreign key without a target": Hazard(
-        f"""create table parents (id int primary key); create table orphans (id int references parents);
+        f"""create table parents (id int primary key);
+        create table orphans (id int references parents);
         set session_replication_role = replica; insert into orphans values ({SECRET});""",
         "orphans",
     ),

@@ -110,8 +110,8 @@ find_options() {
   previous=
   eval "set -- ${QUORATE_COMMAND:-}"
   for word; do
-    case ${options:+postgres -}${previous##*/}\ $word in
-      postgres\ -* | postmaster\ -* | *entrypoint\ -* | *entrypoint*.sh\ -*) add_option "$word" ;;
+    case "${options:+postgres -}${previous##*/} $word" in
+      'postgres -'* | 'postmaster -'* | *'entrypoint -'* | *'.sh -'*) add_option "$word" ;;
     esac
     previous=$word
   done
@@ -146,8 +146,8 @@ become_server() {
 }
 
 fail_to_start() {
-  cause=$(sed -n -E 's/.*(FATAL: +|PANIC: +|^postgres: |LOG: +(unrecognized))/\2/p' log | head -n 1)
-  fail "the server does not start: ${cause:-$(tail -n 1 log)}; check its settings and its image"
+  cause=$(sed -n -E 's/.*(FATAL: +|PANIC: +|LOG: +(unrecognized))/\2/p' log | head -n 1)
+  fail "the server does not start: ${cause:-$(head -n 1 log)}; check its settings and its image"
 }
 
 is_ready() {
@@ -207,7 +207,7 @@ last_error() {
   error=$(sed -n -E 's/^(psql:[^ ]* )?(ERROR|FATAL|error): +//p' errors | head -n 1)
   if grep -q '^LOCATION: *exec_stmt_raise' errors; then error=${error%%:*}; fi
   case $error in
-    0A???:* | 23???:* | 42883:* | 5[348]???:*) printf '%s\n' "${error#*: }" ;;
+    0A???:* | 23???:* | 42883:* | 42P17:* | 5[348]???:*) printf '%s\n' "${error#*: }" ;;
     connection* | could\ not\ connect*) printf '%s\n' "${error##*:  }" ;;
     *) echo "error ${error%%:*}" ;;
   esac
@@ -415,7 +415,7 @@ canonical() {
       sort = "{ sort -S 64M || echo FAILED >&2; } | cut -b 8-"
       role = ENVIRON["ROLE"]
       for (digits = 0; digits <= 4096; digits++) {
-        letter[digits] = sprintf("%c", digits < 25 ? 97 + digits : 122)
+        letter[digits] = sprintf("%c", (digits < 25) ? 97 + digits : 122)
       }
     }
     # Passes a line on, and leaves its end in `line`.
@@ -449,8 +449,8 @@ canonical() {
     follows_settings && line ~ /^SELECT pg_catalog.set_config\(.search_path., .., false\);$/ {
       line = ENVIRON["SET_PATH"]
     }
-    { follows_settings = line ~ /^SET standard_conforming_strings = / }
-    state == "header" && line !~ /^(--.*)?$/ { state = line ~ /^COPY / ? "copy" : "" }
+    { follows_settings = (line ~ /^SET standard_conforming_strings = /) }
+    state == "header" && line !~ /^(--.*)?$/ { state = ((line ~ /^COPY /) ? "copy" : "") }
     line ~ /^-- Data for Name: .*; Type: TABLE DATA; / { state = "header" }
     { next_key(); pass(key "a") }
     state == "copy" && line ~ / FROM stdin;$/ { state = "rows"; next_key() }
@@ -644,7 +644,7 @@ create_database() {
 
 # Names the object by the dump's last heading before the statement that has failed.
 fail_to_load() {
-  number=$(sed -n -E 's/^psql:.*all\.sql:([0-9]+): (ERROR|FATAL|error):.*/\1/p' errors | head -n 1)
+  number=$(sed -n -E 's/^psql:dump.all.sql:([0-9]+): (ERROR|FATAL|error):.*/\1/p' errors | head -n 1)
   head -n "${number:-0}" "$dump/all.sql" |
     grep -a -E '^-- (Database ".*" dump$|(Data for )?Name: .*; Type: .*; Schema: )' >headings || :
   database=$(sed -n 's/^-- Database "\(.*\)" dump$/ in the database \1/p' headings | tail -n 1)
@@ -657,13 +657,14 @@ fail_to_load() {
   cause=$(last_error)
   case $cause in
     function*exist) remedy='give the function that calls it a SET search_path' ;;
+    *IMMUTABLE) remedy='call the function through an immutable one of your own' ;;
     *space\ left*) remedy='free the disk' ;;
   esac
   object=$(printf '%s\n' "${object:-a role or a setting}" | sed 's/ -\./ /')
   fail "$object$database does not load: $cause; $remedy"
 }
 
-finish_database() { ask -f "$dump/finish-$1.sql" -f fingerprint.sql -c 'vacuum analyze'; }
+finish_database() { ask -f "dump/finish-$1.sql" -f fingerprint.sql -c 'vacuum analyze'; }
 
 verify() {
   cp "$dump/databases" .
@@ -690,7 +691,7 @@ END
   list_databases
   in_each_database count_rows >counts
   line=$(sort counts "$dump/counts" | uniq -u | head -n 1)
-  [ -z "$line" ] || fail "${line%|*} has another number of rows; load it with the image that saved it"
+  [ -z "$line" ] || fail "${line%|*} has another number of rows; use the image that saved it"
 }
 
 load() {
@@ -704,7 +705,8 @@ load() {
   create_database
   find_options
   start -c wal_level=minimal -c max_wal_senders=0 -c min_wal_size=32MB -c max_wal_size=64MB
-  run_sql -d postgres -f "$dump/all.sql" >/dev/null || fail_to_load
+  ln -s "$dump" dump
+  run_sql -d postgres -f dump/all.sql >/dev/null || fail_to_load
   if [ -e "$dump/counts" ]; then verify_counts; else verify; fi
   stop
   rm -r "$dump"
