@@ -409,14 +409,15 @@ class Generator:
         if keys and self.chance(0.5):
             parts.append(f"key ({self.dice.choice(keys)})")
         if self.chance(0.3):
-            kind_of_column = self.dice.choice(["virtual", "stored"])
-            parts.append(f"made int as ({self.dice.choice(list(columns))} is null) {kind_of_column}")
+            storage = self.dice.choice(["virtual", "stored"])
+            parts.append(f"made int as ({self.dice.choice(list(columns))} is null) {storage}")
         is_partitioned = not any(kind.definition in SHAPES for kind in types) and self.chance(0.4)
         if self.chance(0.2):
             ending += " with system versioning"
         if is_partitioned and primary:
             ending += " partition by key () partitions 3"
-        self.statements.append(f"create table {table} ({', '.join(parts)}) engine {engine} {ending}")
+        body = ", ".join(parts)
+        self.statements.append(f"create table {table} ({body}) engine {engine} {ending}")
 
         for _row in range(self.dice.choice([0, 1, 5, 40])):
             values = [
@@ -586,7 +587,7 @@ def equal_rows_in_another_order_give_equal_bytes(lab: Lab) -> None:
         for name, definition in list(tables.items())[::step]:
             values = ", ".join((rows if "primary" in definition else rows + ties)[::step])
             statements += f"create table {name} {definition}; insert into {name} values {values};"
-        database = lab.create(statements, ["--log-bin=binlog"], tools)
+        database = lab.create(statements, ["--log-bin=../changes.log"], tools)
         database.script("save")
         dumps.append(hash_files(database.volume))
     require(not differing(*dumps), f"the dumps differ in {differing(*dumps)}")

@@ -33,8 +33,8 @@ LOCAL_TABLES='innodb_table_stats innodb_index_stats transaction_registry gtid_sl
 SESSION="set names utf8mb4 collate utf8mb4_bin, time_zone = '+00:00', autocommit = 1,
   sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION',
   foreign_key_checks = 0, check_constraint_checks = 0, innodb_strict_mode = 0,
-  explicit_defaults_for_timestamp = 1, group_concat_max_len = 16777216, max_sort_length = 65536,
-  sort_buffer_size = 33554432, use_stat_tables = never, system_versioning_alter_history = keep
+  group_concat_max_len = 16777216, max_sort_length = 65536, sort_buffer_size = 33554432,
+  use_stat_tables = never, system_versioning_alter_history = keep
   /*M!101100 , system_versioning_insert_history = 1 */"
 
 # --- Settings
@@ -64,7 +64,9 @@ read_command() {
     eval "option_$#=\$option"
     reference=" \"\$option_$#\""
     options=$options$reference
-    case $option in --no-defaults | --defaults-*) defaults_options=$defaults_options$reference ;; esac
+    case $option in
+      --no-defaults | --defaults-*) defaults_options=$defaults_options$reference ;;
+    esac
     # The installer would split such an option.
     case $option in *[[:space:]]*) ;; *) install_options=$install_options$reference ;; esac
   done
@@ -147,11 +149,10 @@ start() {
     esac
   done
   call_with_options mariadbd "$options" "$@" "$socket" --pid-file="$temporary/pid" \
-    --skip-networking --skip-grant-tables --skip-slave-start \
-    --max-allowed-packet=1G --max-statement-time=0 \
-    --net-read-timeout=86400 --net-write-timeout=86400 --wait-timeout=86400 \
+    --skip-networking --skip-grant-tables --skip-slave-start --max-allowed-packet=1G \
+    --max-statement-time=0 --net-read-timeout=86400 --net-write-timeout=86400 --wait-timeout=86400 \
     --max-session-mem-used=9223372036854775807 --query-cache-type=0 \
-    --secure-file-priv= --secure-timestamp=NO &
+    --secure-file-priv= --secure-timestamp=NO --explicit-defaults-for-timestamp=1 &
   server=$!
   until [ -S "$temporary/socket" ] &&
     release=$(ask --init-command='do 1' -e 'select version()' 2>/dev/null); do
@@ -274,7 +275,7 @@ select *, replace(concat(name, '.', field), '\n', ' ') as label,
 from quorate_columns join quorate_tables using (name) where kind <> 'VIEW';
 
 create temporary table quorate_rows engine = Aria collate utf8mb4_bin
-select name, number, period, replace(name, '\n', ' ') as label,
+select name, number, period, counter, replace(name, '\n', ' ') as label,
   -- A virtual column is not stored, and can depend on the time.
   concat('md5(concat(''''', ifnull(group_concat(if(is_virtual, null, concat(', quote(',
     if(type rlike 'text|blob', concat('md5(', field, ')'), bytes), ')'))
@@ -285,7 +286,7 @@ select name, number, period, replace(name, '\n', ' ') as label,
   group_concat(if(is_numbered and not is_computed,
     concat(field, ' = cast(@v', position, ' as unsigned)'), null) order by position) as conversions,
   group_concat(if(is_ordinal and not is_virtual, field, null) order by position) as ordinals
-from quorate_values where has_rows group by name, number, period;
+from quorate_values where has_rows group by name, number, period, counter;
 
 -- The catalogue prints a default with six digits, or without characters of four bytes. Only a
 -- condition can read the real one from an empty table: an outer join gives NULL for NOT NULL.
@@ -300,7 +301,7 @@ END
 }
 
 # Writes the statements whose results are the fingerprint. Each result has an object, an aspect
-# of it, and a value. Only differences between the same aspects of two databases count.
+# of it, and a value.
 plan_fingerprint() {
   cat <<'END'
 select concat('-- ', label, '\n', statement, ';') from (
@@ -367,11 +368,11 @@ END
 }
 
 # Writes the statements that load the rows. Without `unique_checks`, InnoDB sorts the keys of an
-# empty table at once.
+# empty table at once. But it then advances an unused AUTO_INCREMENT at its next start.
 plan_loading() {
   cat <<'END'
-select concat('-- ', label, '\nset statement unique_checks = 0 for load data infile ',
-  '''./quorate-dump/', @part, '/', number, ''' into table ', name, ' character set binary (',
+select concat('-- ', label, '\nset statement unique_checks = ', counter <=> 1, ' for load data ',
+  'infile ''./quorate-dump/', @part, '/', number, ''' into table ', name, ' character set binary (',
   targets, ')', ifnull(concat(' set ', conversions), ''), ';')
 from quorate_rows order by number
 END
@@ -404,7 +405,7 @@ plan() {
 # Fails unless a part has this fingerprint. Its statements must be planned.
 verify() {
   run "$temporary/$1-fingerprint" >"$temporary/found"
-  # An unread default counts as a difference. Changed labels explain the rows that follow from them.
+  # An unread default counts as a difference. Changed labels come first: they explain rows.
   difference=$(awk -F '\t' '
     { count[$0] += FILENAME == ARGV[1] ? 1 : -1; lines[NR] = $0 }
     END {
@@ -415,10 +416,8 @@ verify() {
       print best
     }' "$2" "$temporary/found")
   [ -n "$difference" ] || return 0
-  tab=$(printf '\t')
-  object=${difference%"$tab"[a-z]*"$tab"*}
-  object=${object%\`*}\`
-  case ${difference#"$object$tab"} in
+  object=${difference%\`*}\`
+  case ${difference#"$object"?} in
     labels*) fail "a dump would change the labels of $object; make that column a VARCHAR" ;;
     default*) fail "a dump would change the default of $object; choose another default" ;;
     rows*) fail "a dump would change the rows of $object; give its columns other types," \
@@ -445,30 +444,27 @@ check_sys() {
 classify_files() {
   find_in_state ! -type d | DATA=$data HOST=$(uname -n) awk '
     function absolute(path) {
-      sub(/^(\.\/+)+/, "", path)
-      path = path ~ /^\// ? path : path == "." ? data : data "/" path
-      gsub(/\/+/, "/", path)
+      path = (path ~ /^\// ? path : data "/" path) "/"
+      while (sub(/\/\.?\//, "/", path) || sub(/\/[^\/]+\/\.\.\//, "/", path)) continue
       sub(/\/$/, "", path)
       return path
     }
-    function add_log(path) {
-      logs[path] = 1
-      if (path ~ /[^\/]\.[^.\/]*$/) { sub(/\.[^.\/]*$/, "", path); stems[path] = 1 }
-    }
-    function is_log(path) {
+    function without_ending(path) { sub(/\.[^.\/]*$/, "", path); return path }
+    function is_log(path,  stem) {
       if (path in logs) return 1
-      if (!sub(/(\.[0-9]+(\.idx)?|\.index|\.state|\.err(-old)?|\.log|-old)$/, "", path)) return 0
-      return path in logs || path in stems
+      stem = path
+      if (sub(/(\.[0-9]+|\.err|-old)$/, "", stem) && stem in logs) return 1
+      return sub(/\.([0-9]+(\.idx)?|index|state)$/, "", path) && path in binary_logs
+    }
+    function is_table(path) {
+      if (path ~ /(\/db\.opt|\.(frm|ibd|TRG|TRN|MYD|MYI|MAD|MAI|CSM|ARZ|ARM|MRG))$/) return 1
+      return path ~ /\.(CSV|par)$/ && (without_ending(path) ".frm") in exists
     }
     BEGIN {
       data = ENVIRON["DATA"]
-      homes[data] = 1
-      add_log(absolute(ENVIRON["HOST"] ".log"))
-      add_log(absolute("server_audit.log"))
-      add_log(absolute("sql_errors.log"))
-      host = ENVIRON["HOST"]
-      sub(/\..*/, "", host)
-      add_log(absolute(host ".log"))
+      host = data "/" ENVIRON["HOST"]
+      homes[data] = logs[host ".log"] = logs[without_ending(host) ".log"] = 1
+      logs[data "/server_audit.log"] = logs[data "/sql_errors.log"] = 1
     }
     FILENAME == ARGV[1] {
       if (!match($0, /=./)) next
@@ -478,29 +474,30 @@ classify_files() {
       sub(/^--(loose-)?/, "", option)
       if (option ~ /^(innodb-(data-home-dir|log-group-home-dir|undo-directory)|aria-log-dir-path)$/)
         homes[path] = 1
-      if (option ~ /^(log-(error|basename|isam|tc|ddl-recovery)|(log-bin|relay-log)(-index)?)$/ ||
+      if (option ~ /^(log-bin|relay-log)$/) binary_logs[without_ending(path)] = 1
+      if (option ~ /^(log-bin|relay-log)-index$/) logs[without_ending(path) ".index"] = 1
+      if (option == "log-basename") logs[path ".log"] = 1
+      if (option ~ /^(log-(error|isam|tc|ddl-recovery)|server-audit-file-path)$/ ||
         option ~ /^(general-log|slow-query-log|log-slow-query|pid)-file$/ ||
-        option ~ /^(server-audit-file-path|(sql-error-log|innodb-buffer-pool)-filename)$/)
-        add_log(path)
+        option ~ /^(sql-error-log|innodb-buffer-pool)-filename$/) logs[path] = 1
       next
     }
     {
       files[++count] = $0
-      if (index($0, data "/") != 1) next
-      stem = $0
-      if (sub(/\.index$/, "", stem)) indexed[stem] = 1
-      else if (sub(/\.[0-9][0-9][0-9][0-9][0-9][0-9]+$/, "", stem)) numbered[stem] = 1
+      exists[$0] = 1
     }
     END {
-      for (stem in indexed) if (stem in numbered) stems[stem] = 1
+      for (file in exists) {
+        if (index(file, data "/") != 1 || file !~ /\.[0-9]+$/) continue
+        if ((without_ending(file) ".index") in exists) binary_logs[without_ending(file)] = 1
+      }
       for (at = 1; at <= count; at++) {
         file = folder = name = files[at]
         sub(/\/[^\/]*$/, "", folder)
         sub(/.*\//, "", name)
         inner = index(file, data "/") == 1 ? substr(file, length(data) + 2) : ""
         if (inner ~ /^quorate-dump\//) continue
-        if (inner ~ /^[^.\/][^\/]*\/[^\/]*$/ &&
-          name ~ /\.(frm|ibd|opt|par|TRG|TRN|MYD|MYI|MAD|MAI|CSV|CSM|ARZ|ARM|MRG)$/) {
+        if (inner ~ /^[0-9A-Za-z_@]+\/[^\/]*$/ && is_table(file)) {
           print "remove " file
           if (!(folder in databases)) print "rmdir " folder
           databases[folder] = 1
@@ -552,7 +549,7 @@ dump_definitions() {
 save() {
   find_data mysql/proc.frm
   for file in "$data"/*/*.isl; do
-    [ ! -e "$file" ] || fail "${file#"$data/"} names a DATA DIRECTORY; create that table without one"
+    [ ! -e "$file" ] || fail "${file#"$data/"} names a DATA DIRECTORY; create its table without one"
   done
   check_sys
   [ ! -e "$data/quorate-dump" ] || fail "$data has both a database and quorate-dump; delete one"
@@ -633,7 +630,8 @@ load() {
   read -r saved_release <"$dump/version"
   if [ -e "$dump/plugins" ]; then cat "$dump/plugins"; fi >"$temporary/plugins"
   (call_with_options mariadb-install-db "$install_options" --rpm --skip-test-db \
-    --skip-name-resolve --auth-root-authentication-method=normal) || fail_to_start mariadb-install-db
+    --skip-name-resolve --auth-root-authentication-method=normal) ||
+    fail_to_start mariadb-install-db
   start
   if [ -e "$dump/all.sql" ]; then load_first; else load_parts; fi
   run "$temporary/own-analysis" >/dev/null
