@@ -348,7 +348,10 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     let curl =
         |line: &str| user.line(&format!("curl --policy {POLICY} -X POST {line}")).exits(0).stdout;
     let (session, stop) = (curl(&format!("{url}/login")), AtomicBool::new(false));
-    let instance = members.status(3)["copy"]["url"].clone();
+    // Each start writes this file anew.
+    let started =
+        || fs::metadata(user.path("cluster/r3/data/program/lock")).unwrap().modified().unwrap();
+    let first_start = started();
     let old_key = fs::read(user.path("cluster/r0/keys/vote.key")).unwrap();
     for change in ["remove r1", "renew --new-secret"] {
         members.operate(0, &format!("propose {change}")).fails(2, "proposal-invalid");
@@ -379,7 +382,7 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
             members.wait_for_epoch(epoch);
         }
     });
-    assert_eq!(members.status(3)["copy"]["url"], instance.as_str().unwrap());
+    assert_eq!(started(), first_start);
     assert_ne!(fs::read(user.path("cluster/r0/keys/vote.key")).unwrap(), old_key);
     assert_eq!(members.status(4)["replica"], 1);
     // A lost configuration is written again, with rotated keys and beside the program's files.

@@ -2,12 +2,13 @@
 
 use super::{
     sandbox::network::Inside,
-    subnet::{BRIDGE_PEER, BRIDGE_PEER_V6},
+    subnet::{BRIDGE_PEER, BRIDGE_PEER_V6, Position},
 };
 use quorate_client::Endpoint;
 use std::{
-    fmt, io,
-    net::{IpAddr, SocketAddr},
+    fmt,
+    io::{self, ErrorKind},
+    net::IpAddr,
     sync::{Arc, Weak},
 };
 use tokio::net::TcpStream;
@@ -23,8 +24,11 @@ enum Way {
     /// The network ends with its program, however long this value lives.
     Private {
         network: Weak<Inside>,
-        source: Option<IpAddr>,
-        target: SocketAddr,
+        /// Each connection goes to the first that is open. So the program's state decides, and not
+        /// the moment at which the replica has first found it.
+        hosts: Arc<[IpAddr]>,
+        port: u16,
+        is_bridged: bool,
     },
 }
 
@@ -35,19 +39,31 @@ impl From<Endpoint> for InstanceAddress {
 }
 
 impl InstanceAddress {
-    pub(super) fn private(network: &Arc<Inside>, target: SocketAddr, is_bridged: bool) -> Self {
-        let peer = if target.is_ipv4() { BRIDGE_PEER.into() } else { BRIDGE_PEER_V6.into() };
-        let source = is_bridged.then_some(peer);
-        Self(Way::Private { network: Arc::downgrade(network), source, target })
+    pub(super) fn private(
+        network: &Arc<Inside>,
+        hosts: &[IpAddr],
+        port: u16,
+        is_bridged: bool,
+    ) -> Self {
+        let network = Arc::downgrade(network);
+        Self(Way::Private { network, hosts: hosts.into(), port, is_bridged })
     }
 
     /// Opens a connection to the instance.
     pub async fn connect(&self) -> io::Result<TcpStream> {
         match &self.0 {
             Way::Machine(endpoint) => TcpStream::connect(endpoint.address()).await,
-            Way::Private { network, source, target } => {
-                let network = network.upgrade().ok_or(io::ErrorKind::ConnectionRefused)?;
-                network.connect(*source, *target).await
+            Way::Private { network, hosts, port, is_bridged } => {
+                let network = network.upgrade().ok_or(ErrorKind::ConnectionRefused)?;
+                for host in hosts.iter() {
+                    let peer =
+                        if host.is_ipv4() { BRIDGE_PEER.into() } else { BRIDGE_PEER_V6.into() };
+                    match network.connect(is_bridged.then_some(peer), (*host, *port).into()).await {
+                        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
+                        result => return result,
+                    }
+                }
+                Err(ErrorKind::ConnectionRefused.into())
             }
         }
     }
@@ -66,7 +82,7 @@ impl InstanceAddress {
     pub fn port(&self) -> Option<u16> {
         match &self.0 {
             Way::Machine(endpoint) => endpoint.address().rsplit(':').next()?.parse().ok(),
-            Way::Private { target, .. } => Some(target.port()),
+            Way::Private { port, .. } => Some(*port),
         }
     }
 }
@@ -76,7 +92,9 @@ impl fmt::Display for InstanceAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Way::Machine(endpoint) => write!(f, "http://{}", endpoint.authority()),
-            Way::Private { target, .. } => write!(f, "private://{target}"),
+            Way::Private { port, .. } => {
+                write!(f, "private://{}:{port}", Position::PROGRAM.address())
+            }
         }
     }
 }
@@ -90,30 +108,22 @@ pub(super) struct AddressSearch {
     /// The preferred one comes first.
     candidates: Vec<InstanceAddress>,
     has_seen_listener: bool,
-    has_fallen_back: bool,
 }
 
 impl AddressSearch {
     pub(super) fn new(candidates: Vec<InstanceAddress>) -> Self {
-        Self { candidates, has_seen_listener: false, has_fallen_back: false }
+        Self { candidates, has_seen_listener: false }
     }
 
     pub(super) async fn attempt(&mut self, listens: impl Fn() -> bool) -> Option<InstanceAddress> {
         let tried = if self.has_seen_listener { usize::MAX } else { 1 };
-        for (rank, candidate) in self.candidates.iter().enumerate().take(tried) {
+        for candidate in self.candidates.iter().take(tried) {
             if candidate.connect().await.is_ok() {
-                self.has_fallen_back = rank > 0;
                 return Some(candidate.clone());
             }
         }
         self.has_seen_listener = listens();
         None
-    }
-
-    /// Returns the preferred address, if the program has opened it only after a fallback.
-    pub(super) async fn improve(&self) -> Option<InstanceAddress> {
-        let preferred = self.candidates.first().filter(|_first| self.has_fallen_back)?;
-        preferred.connect().await.ok().and(Some(preferred.clone()))
     }
 }
 
@@ -133,10 +143,7 @@ mod tests {
         let _fallback = TcpListener::bind(&hosts[1]).unwrap();
         assert_eq!(host(search.attempt(|| true).await), None);
         assert_eq!(host(search.attempt(|| true).await).as_ref(), Some(&hosts[1]));
-        assert_eq!(host(search.improve().await), None);
         let _preferred = TcpListener::bind(&hosts[0]).unwrap();
-        assert_eq!(host(search.improve().await).as_ref(), Some(&hosts[0]));
         assert_eq!(host(search.attempt(|| true).await).as_ref(), Some(&hosts[0]));
-        assert_eq!(host(search.improve().await), None);
     }
 }

@@ -27,7 +27,7 @@ const NOTICES_MAX: usize = 16;
 
 /// What commands say about a program that runs without the tracer.
 pub const CALLS_UNDETECTED: &str = "outside calls are not detected without the mechanism `trace`; \
-    every instance repeats them";
+    every instance repeats them, unless it has a network of its own";
 
 const GO_UNEDITED: &str = "the mechanism `go` cannot edit one of the program's executables, so its \
     expiry checks and maps may differ; build it with Go 1.22 to 1.26, without -pgo or -gcflags";

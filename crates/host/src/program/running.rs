@@ -64,6 +64,9 @@ impl ProgramPlan {
             ProgramError::Start { command: self.command.to_string(), reason: error.to_string() }
         })?;
         rules.check_mechanisms()?;
+        if rules.has(Mechanism::Offline) && !self.behaviour().has_own_network {
+            Mechanism::Offline.check()?;
+        }
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let store = ProgramVersions::beside(&self.home);
@@ -255,21 +258,14 @@ impl Program {
         let began = Instant::now();
         let deadline = began + self.plan.start_timeout;
         let view = self.wiring.view_of_program();
-        let mut search = self.wiring.search(&self.plan, port)?;
+        let search = self.wiring.search(&self.plan, port)?;
         let timeline = self.timeline.clone();
-        let listening = self.wait_for_port(&mut search, port, deadline);
-        let mut address =
-            with_timers(timeline.clone(), || !view.has_any(&[port]), listening).await?;
+        let listening = self.wait_for_port(search, port, deadline);
+        let address = with_timers(timeline.clone(), || !view.has_any(&[port]), listening).await?;
         let output = self.running.as_ref().map(|running| running.own.output.probe());
         let is_silent = || output.as_ref().is_some_and(|output| output.lacks_text());
         with_timers(timeline.clone(), is_silent, self.wait_until_ready(deadline)).await?;
         self.rest_after_connection().await;
-        if self.wiring.has_own_network()
-            && let Some(preferred) = search.improve().await
-        {
-            address = preferred;
-            self.rest_after_connection().await;
-        }
         timed::finish_start(timeline.as_ref(), self.plan.readiness.wait).await;
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %address, "the service's program runs");
@@ -465,7 +461,7 @@ impl Program {
     /// Waits until a process listens on the port.
     async fn wait_for_port(
         &mut self,
-        search: &mut AddressSearch,
+        mut search: AddressSearch,
         port: u16,
         deadline: Instant,
     ) -> Result<InstanceAddress, ProgramError> {

@@ -93,6 +93,9 @@ pub(crate) fn a_program_reads_the_same_about_its_network_on_every_machine() {
                 ("text('/sys/class/net/eth0/address')", "02:42:ac:12:00:02\n"),
                 ("text('/etc/resolv.conf')", "nameserver 127.0.0.11\noptions ndots:0\n"),
                 ("os.stat('/etc/hosts').st_mtime", "0.0"),
+                // Its folder is not the machine's, where a new file would replace it.
+                ("' /etc ' in text('/proc/self/mountinfo')", "False"),
+                ("{'hosts', 'passwd', 'ld.so.cache'} < set(os.listdir('/etc'))", "True"),
                 ("os.path.exists('/run/systemd/resolve/io.systemd.Resolve')", "False"),
                 (&format!("{{found[4][0] for found in {addresses}}}"), "{'127.0.0.1'}"),
                 ("socket.create_server(('', 0)).getsockname()[1]", "40001"),

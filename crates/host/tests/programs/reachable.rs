@@ -100,6 +100,7 @@ pub(crate) fn no_other_machine_reaches_a_traced_program_and_its_addresses_stay()
     {
         let site = Site::with_common_secret();
         let rules = Profile { edition, ..traced.clone() };
+        let is_hidden = rules.has_own_network();
         let (mut program, ports) = if edition == 0 {
             (start(&site, &rules, kind), 4)
         } else {
@@ -114,6 +115,7 @@ pub(crate) fn no_other_machine_reaches_a_traced_program_and_its_addresses_stay()
         };
         block_on(async {
             program.restart().await.unwrap();
+            let ports = if is_hidden { 0 } else { ports };
             assert_eq!(probe(&other_machine), (ports, 0), "{kind} under edition {edition}");
             program.stop().await;
         });

@@ -48,7 +48,9 @@ pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
     let port = port_of(&machine);
     for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
         let Some(rules) = rules_with(mechanisms) else { return };
-        let rules = Profile { own_ports: [port].into(), ..rules };
+        // A network of its own renumbers nothing.
+        let edition = if rules.has_own_network() { 4 } else { rules.edition };
+        let rules = Profile { edition, own_ports: [port].into(), ..rules };
         let [one, other] = [(); 2].map(|()| {
             let site = site.sibling_replica();
             compile(&site, "edition_1");

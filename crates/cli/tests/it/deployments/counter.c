@@ -13,7 +13,7 @@ static int number_in(const char *path) {
 }
 
 int main(int count, char **arguments) {
-  struct sockaddr_in at = {AF_INET, htons(atoi(arguments[1])), {htonl(INADDR_LOOPBACK)}, {0}};
+  struct sockaddr_in at = {AF_INET, htons(atoi(arguments[1])), {0}, {0}};
   int server = socket(AF_INET, SOCK_STREAM, 0), client;
   if (bind(server, (struct sockaddr *)&at, sizeof at) || listen(server, 9)) return 1;
   for (char request[4096]; (client = accept(server, NULL, NULL)) >= 0; close(client)) {

@@ -69,8 +69,6 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
         let line = format!("deploy --image app.tar {options} {url}");
         fixture.user.run(&Vec::from_iter(line.split(' ')))
     };
-    let refusal = deploy("--with db=db-1.tar --with old=db-2.tar").fails(1, "program-options");
-    assert!(refusal.stderr.contains("both have the port 5432"), "{refusal:?}");
     deploy("--with db=db-1.tar --dump bd=dump.sh").fails(1, "program-options");
     let first = deploy("--with cache=cache.tar --with db=db-1.tar --unchecked").exits(0);
     assert!(!first.stdout.contains("untested"), "{first:?}");
@@ -103,6 +101,42 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
     wait_for("the fetched version", || {
         fs::read_to_string(&count).is_ok_and(|text| text.trim() == "2103")
     });
+}
+
+#[test]
+fn a_raise_is_refused_while_the_program_calls_its_database_at_localhost() {
+    let Some((fixture, _dev)) = Fixture::start_in(Some(4), super::COUNTER, &[]) else { return };
+    if !fixture.has("trace") || !fixture.has("namespaces") {
+        return;
+    }
+    fixture.user.write("counter.c", include_str!("counter.c"));
+    fixture.user.write("front.c", include_str!("front.c"));
+    fixture.user.shell(SAVE);
+    let url = gateway(&fixture.ready, 0);
+    let deploy = |host: &str, options: &str| {
+        let run = format!("front {host}");
+        let options = Vec::from_iter(options.split(' '));
+        fixture.user.run(&[&["deploy", "--run", &run, &url], &options[..]].concat())
+    };
+    for (options, cause) in [
+        ("--image app.tar --with db=db-1.tar --with old=db-2.tar", "both have the port 5432"),
+        ("--image web=app.tar --with db=db-1.tar", "need --edition 5"),
+    ] {
+        let refusal = deploy("db", options).fails(1, "program-options");
+        assert!(refusal.stderr.contains(cause), "{refusal:?}");
+    }
+    deploy("localhost", "--image app.tar --with db=db-1.tar --unchecked").exits(0);
+    assert_eq!(fixture.count(0).exits(0).stdout, "1 in 1");
+
+    let refusal =
+        deploy("localhost", "--image app.tar --edition 5").fails(1, "deploy-not-starting");
+    assert!(refusal.stderr.contains(r#"use the host name "db""#), "{refusal:?}");
+    let options = "--image web=app.tar --edition 5 --with old=db-2.tar --service-port db=5432";
+    assert!(deploy("db", options).exits(0).stderr.contains("no longer at localhost"));
+    assert_eq!(fixture.count(1).exits(0).stdout, "2 in 1");
+    let instance = fixture.status(1).unwrap()["copy"].take();
+    assert_eq!(instance["url"], "private://172.18.0.2:80");
+    assert!(fixture.has("host-web") && fixture.has("with-db=:5432"), "{instance}");
 }
 
 #[test]

@@ -61,7 +61,7 @@ impl Fixture {
         wait_for("a checkpoint", || self.checkpoint(0) > earlier);
     }
 
-    fn has_logged(&self, text: &str) -> bool {
+    pub(super) fn has_logged(&self, text: &str) -> bool {
         let log = |replica| fs::read_to_string(self.data(replica).with_file_name("replica.log"));
         (0..4).any(|replica| log(replica).unwrap().contains(text))
     }
@@ -111,7 +111,8 @@ fn a_replica_that_cannot_test_casts_no_vote_but_follows_two_others() {
     let port = server.local_addr().unwrap().port();
     let start = format!("socket.create_connection(('127.0.0.1', {port})).close()");
     let options = ["--checkpoint-entries", "20", "--agree", "trace,namespaces"];
-    let started = Fixture::shop_from(&OFFICE.replace("START", &start), &options);
+    // Only in an older edition can the live instance reach that server.
+    let started = Fixture::shop_in(Some(4), &OFFICE.replace("START", &start), &options);
     let Some((fixture, _dev)) = started else { return };
     fixture.pass_interval("/orders");
     let reason = fixture.wait_for_hold("cannot be tested");

@@ -48,7 +48,15 @@ impl Fixture {
     }
 
     pub(super) fn shop_from(program: &str, options: &[&str]) -> Option<(Self, Dev)> {
-        let (fixture, dev) = Self::start_with(program, options)?;
+        Self::shop_in(None, program, options)
+    }
+
+    pub(super) fn shop_in(
+        edition: Option<u8>,
+        program: &str,
+        options: &[&str],
+    ) -> Option<(Self, Dev)> {
+        let (fixture, dev) = Self::start_in(edition, program, options)?;
         fixture.wait_until_serving();
         let rules = fixture.status(0).unwrap()["copy"]["rules"]["agree"].to_string();
         if !rules.contains("trace") || !rules.contains("namespaces") {

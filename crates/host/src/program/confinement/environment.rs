@@ -1,7 +1,11 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{Profile, files, sandbox::access::INHERITED, subnet::BRIDGE_PEER};
+use crate::program::{
+    Profile, files,
+    sandbox::access::INHERITED,
+    subnet::{BRIDGE_PEER, BRIDGE_PEER_V6},
+};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -65,7 +69,8 @@ pub(crate) fn variables(home: &Path, port: u16, rules: &Profile) -> Vec<(OsStrin
     }
     if rules.behaviour().has_bridge_peer {
         // Otherwise gunicorn and uvicorn would ignore the proxy headers, and make `http` links.
-        all.push(("FORWARDED_ALLOW_IPS".into(), format!("127.0.0.1,{BRIDGE_PEER}").into()));
+        let peers = format!("127.0.0.1,{BRIDGE_PEER},::ffff:{BRIDGE_PEER},{BRIDGE_PEER_V6}");
+        all.push(("FORWARDED_ALLOW_IPS".into(), peers.into()));
     }
     if rules.root.is_some() {
         all.push(("PATH".into(), ROOT_PATH.into()));

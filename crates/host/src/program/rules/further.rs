@@ -51,7 +51,10 @@ impl FurtherImage {
         for Self { name, id, volumes, run, ports } in asked.iter().cloned() {
             let image = Self::named_in(&mut all, &name);
             if image.id.is_empty() && id.is_empty() {
-                return Err(format!("no image is named {name:?}; add it with --with {name}=FILE"));
+                return Err(format!(
+                    "no image is named {name:?}; add it with --with {name}=FILE, or omit the name \
+                     if you mean the program's own"
+                ));
             }
             if !id.is_empty() {
                 image.id = id;

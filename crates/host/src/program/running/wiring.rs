@@ -165,18 +165,17 @@ impl Wiring {
         plan: &ProgramPlan,
         port: u16,
     ) -> Result<AddressSearch, ProgramError> {
-        let is_bridged = self.has_own_network() && plan.behaviour().has_bridge_peer;
         let mut hosts = vec![IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
-        if self.has_own_network() {
+        if let Some(holder) = self.holder.as_ref().filter(|_holder| self.has_own_network()) {
+            let is_bridged = plan.behaviour().has_bridge_peer;
             // An image may serve its administration on the loopback, and the same port.
             hosts.insert(usize::from(!is_bridged), Position::PROGRAM.address().into());
+            let address = InstanceAddress::private(&holder.inside, &hosts, port, is_bridged);
+            return Ok(AddressSearch::new(vec![address]));
         }
-        let candidate = |host| {
-            let target = SocketAddr::new(host, port);
-            match &self.holder {
-                Some(holder) => Ok(InstanceAddress::private(&holder.inside, target, is_bridged)),
-                None => Endpoint::parse(&target.to_string()).map(InstanceAddress::from),
-            }
+        let candidate = |host| match &self.holder {
+            Some(holder) => Ok(InstanceAddress::private(&holder.inside, &[host], port, false)),
+            None => Endpoint::parse(&SocketAddr::new(host, port).to_string()).map(Into::into),
         };
         let candidates = hosts.into_iter().map(candidate).collect::<Result<_, _>>();
         candidates.map(AddressSearch::new).map_err(|error| plan.start_error(&error))

@@ -50,7 +50,6 @@ const SYSTEM: &[&str] = &[
     "/var/lib/ca-certificates",
     // These may be links to other places.
     "/etc/localtime",
-    "/etc/resolv.conf",
     "/etc/ssl/certs",
     "/usr/local",
 ];
@@ -152,6 +151,13 @@ impl AccessList {
             }
         }
         found.extend(closed);
+        if sandbox.behaviour.has_own_network {
+            for (path, _text) in &access.replaced {
+                roots.retain(|root| root != path);
+                access.links.remove(path);
+                found.insert(path.clone());
+            }
+        }
         access.open_except(roots, found)?;
         Ok(access)
     }
@@ -166,10 +172,12 @@ impl AccessList {
                 .extend(POSTGRES_SOCKETS.iter().chain(&DATABASE_SOCKETS).map(PathBuf::from));
         }
         if !sandbox.behaviour.has_own_network {
-            needs.installed.insert(MACHINE_RESOLVER.into());
+            needs.installed.extend([MACHINE_RESOLVER, "/etc/resolv.conf"].map(PathBuf::from));
         }
         if sandbox.maps_user() {
-            USER_FILES.iter().for_each(|(path, text)| self.replace(&format!("/{path}"), text));
+            for (path, text) in USER_FILES {
+                self.replace(sandbox, &Path::new("/").join(path), text);
+            }
         } else {
             needs.installed.extend(USER_SERVICES.map(PathBuf::from));
         }
@@ -185,17 +193,21 @@ impl AccessList {
             opened.retain(|other| other != Path::new(path));
             // An image gets them in its overlay, where it can change them.
             if sandbox.image.is_none() {
-                self.replace(path, &text);
+                self.replace(sandbox, Path::new(path), &text);
             }
         }
         opened.retain(|path| !resolve(path).starts_with(MACHINE_RESOLVER));
     }
 
-    /// A root gets the file in any case. No file can be added to a folder of the machine.
-    fn replace(&mut self, path: &str, text: &str) {
+    /// With a network of its own, the file's folder is mounted entry by entry. A mount on the
+    /// machine's file would end when that is replaced, as a DHCP client does.
+    fn replace(&mut self, sandbox: &Sandbox, path: &Path, text: &str) {
         if self.root.is_some() {
             self.replaced.push((path.into(), text.to_owned()));
-        } else if Path::new(path).is_file() {
+        } else if sandbox.behaviour.has_own_network {
+            let folder = resolve(path.with_file_name(""));
+            self.replaced.push((folder.join(path.file_name().unwrap_or_default()), text.into()));
+        } else if path.is_file() {
             self.replaced.push((resolve(path), text.to_owned()));
         }
     }

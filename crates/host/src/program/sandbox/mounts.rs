@@ -184,7 +184,12 @@ fn build(
         write_fixed(&source, text)?;
         bind(&source, &path_in_new_root(path)?)?;
     }
-    access.own_network.iter().try_for_each(|(_subnet, position)| cover_devices(*position))?;
+    if let Some((_subnet, position)) = &access.own_network {
+        cover_devices(*position)?;
+        // Their folder holds only what is mounted there.
+        let folders = access.replaced.iter().filter_map(|(path, _text)| path.parent());
+        access.open.extend(folders.map(PathBuf::from));
+    }
     // One mount holds all of the program's folders, so that it can rename files between them.
     writable.extend(home.map(path_in_new_root).transpose()?);
     if pids {

@@ -74,14 +74,14 @@ impl NetworkPlace {
             }
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
             // The sandbox then makes a further user namespace, which cannot change the network.
-            if has_other_user { drop_capabilities() } else { Ok(()) }
+            // It needs that capability to map the superuser.
+            if has_other_user { keep_only(CapabilitySet::SETFCAP) } else { Ok(()) }
         };
         join().map_err(context::<io::Error>("its network"))
     }
 }
 
-fn drop_capabilities() -> io::Result<()> {
-    let none = CapabilitySet::empty();
-    let sets = CapabilitySets { effective: none, permitted: none, inheritable: none };
-    Ok(set_capabilities(None, sets)?)
+fn keep_only(kept: CapabilitySet) -> io::Result<()> {
+    let inheritable = CapabilitySet::empty();
+    Ok(set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable })?)
 }

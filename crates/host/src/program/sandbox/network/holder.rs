@@ -3,14 +3,17 @@
 use super::{
     NetworkPlan,
     channel::{self, Family, NamespaceReport, Report},
-    drop_capabilities,
+    keep_only,
     names::NameServer,
     namespaces::Namespaces,
 };
 use crate::program::subnet::Subnet;
 use landlock::{ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, Scope};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+use rustix::{
+    net::{AddressFamily, SocketFlags, SocketType, socket_with},
+    thread::CapabilitySet,
+};
 use std::{
     convert::Infallible,
     io::{self, ErrorKind, stdin},
@@ -58,7 +61,7 @@ fn confine() -> io::Result<()> {
         rules.scope(Scope::from_all(ABI::V6))?.create()?.restrict_self()
     };
     restrict().map_err(io::Error::other)?;
-    drop_capabilities()
+    keep_only(CapabilitySet::empty())
 }
 
 /// The replica keeps everything open. So if this process is killed, no program gets an error that
