@@ -169,10 +169,9 @@ impl ProgramSpec {
         let root = self.root.as_ref().map(|root| root.id.hash().to_string());
         let env_file = self.env_file.as_ref().map(|file| file.hash().to_string());
         let image = self.image.as_ref().map(|spec| spec.rules.clone());
-        let hashes =
-            self.scripts.iter().map(|(name, script)| (name.clone(), script.hash().to_string()));
+        let hashes = self.scripts.iter().map(|(name, script)| (name.clone(), script.asked_name()));
         let asked = DumpRules { scripts: hashes.collect(), entries: self.dump_entries };
-        let dump = DumpRules::inherit(Some(asked), None);
+        let dump = DumpRules::inherit(Some(asked.in_edition(edition)), None);
         let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
         let own_ports = self.own_ports.clone();
         Profile { edition, root, image, env_file, with, dump, own_ports, ..Profile::NEWEST }

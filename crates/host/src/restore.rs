@@ -252,6 +252,11 @@ impl<D: Disk> Restorer<D> {
         schedule.scan_ahead(&self.history).is_ok_and(|()| schedule.is_switch_due())
     }
 
+    /// Returns how long the next attempt should wait, if the members may give up a failed dump.
+    pub(super) fn wait_for_votes(&mut self) -> Option<Duration> {
+        self.kind.program_mut()?.wait_for_votes(&self.history)
+    }
+
     /// Scans the log up to the instance's next request. Returns whether a switch is due.
     fn scan(&mut self) -> Result<bool, StateLoss> {
         self.kind.scan(&self.history, &mut self.tracker, self.caller.layer2.as_mut())

@@ -1,6 +1,7 @@
 //! What the threads of a host publish, to operators and to each other.
 
 pub(super) mod checkpoint_status;
+pub(super) mod dump_status;
 pub(super) mod findings;
 pub(super) mod first_instance;
 pub(super) mod full_disk;

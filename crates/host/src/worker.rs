@@ -253,12 +253,13 @@ impl<D: Disk> Worker<D> {
     }
 
     /// Pauses, and gives no answers to calls meanwhile. A new version of the program or a fetched
-    /// state ends the pause, because it may fix the instance.
+    /// state ends the pause, because it may fix the instance. A failed dump prolongs it.
     async fn pause(&mut self, pause: Duration) -> Result<(), DriverGone> {
-        let end = Instant::now() + pause;
+        let began = Instant::now();
         let mut compared = self.metrics.checkpoints.subscribe();
         let adopted = compared.borrow().adopted;
         while !pause.is_zero() && !self.restorer.has_new_version() {
+            let end = began + pause.max(self.restorer.wait_for_votes().unwrap_or_default());
             tokio::select! {
                 () = sleep_until(end) => break,
                 _ = compared.wait_for(|compared| compared.adopted > adopted) => break,

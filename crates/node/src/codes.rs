@@ -667,11 +667,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          its interpreter, as `#!/bin/sh` does. A member that lacks a version's script gets it from \
          that version's `quorate deploy`.";
     "dump-failed":
-        "A dump script has exited with an error, or has not ended in time. The files from before \
-         the dump are kept, so nothing is lost, but this instance does not serve. It tries again, \
-         after a timeout with twice the time, and fetches the dump if other members have it. If it \
-         fails at all of them, deploy the running version with another script, or with \
-         `--dump none`. data/program/output*.log has the script's output.";
+        "A dump script has exited with an error, lacked room, or has not ended in time. The files \
+         from before the dump are kept, so nothing is lost, but this instance does not serve. It \
+         fetches the dump if other members have it. At a checkpoint of edition 5, the members \
+         otherwise give the dump up, and go on with those files. At a deployment, or in an older \
+         edition, the service waits: deploy with another script or with `--dump none`, and with \
+         the database's previous image. data/program/output*.log has the script's output.";
     "erase-needs-checkpoint":
         "Half of `log.erase_after_days` has passed for a request, and only a later checkpoint lets \
          the replica erase it. From edition 4 on, replicas then vote for one, which needs more \

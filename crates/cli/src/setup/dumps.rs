@@ -66,7 +66,7 @@ impl DumpArguments {
     /// Returns the rules that a deployment asks for.
     pub(crate) fn asked(&self) -> Result<Option<DumpRules>, Failure> {
         let name_of = |script: Option<DumpScript>| {
-            script.map_or(ProfileChange::NONE.to_owned(), |script| script.hash().to_string())
+            script.map_or(ProfileChange::NONE.to_owned(), |script| script.asked_name())
         };
         let scripts = self.asked_scripts()?.into_iter();
         let scripts = scripts.map(|(name, script)| (name, name_of(script))).collect();
@@ -75,7 +75,8 @@ impl DumpArguments {
 
     /// Whether the options differ from the rules of a cluster's first version.
     pub(super) fn differ_from(&self, first: &Profile) -> Result<bool, Failure> {
-        Ok(DumpRules::inherit(self.asked()?, first.dump.clone()) != first.dump)
+        let asked = self.asked()?.map(|asked| asked.in_edition(first.edition));
+        Ok(DumpRules::inherit(asked, first.dump.clone()) != first.dump)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
         files::room::Room,
         report,
         states::{
-            KeptStates, NextState, PackedState, StartPoint, kept_layer::KeptLayer,
+            DumpOrder, KeptStates, NextState, PackedState, StartPoint, kept_layer::KeptLayer,
             served::ServedFiles,
         },
         versions::ProgramVersions,
@@ -464,7 +464,7 @@ impl SequencerInstance {
             .await?;
         let version = version.unwrap_or(start.version);
         let layer = Some(KeptLayer::at(next));
-        let state = NextState { next: Index(next.0), time, version, layer, asks_dump: false };
+        let state = NextState { next: Index(next.0), time, version, layer, dump: DumpOrder::None };
         let states = self.states.clone();
         let home = self.plan.home.clone();
         run_blocking(move || states.switch(&home, &start, files == Files::Used, &state)).await?;

@@ -183,6 +183,10 @@ table! {
     has_own_network: Namespaces(5),
     /// Whether its requests come from the address of a bridge, and not from the loopback.
     has_bridge_peer: Images(5),
+    /// Whether a plain checkpoint without a call since a due dump returns to the raw files.
+    gives_up_dumps: Edition(5),
+    /// Whether every dump script of an image gets that image's command.
+    tells_scripts_command: Edition(5),
 }
 
 impl Behaviour {

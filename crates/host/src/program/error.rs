@@ -129,6 +129,9 @@ pub enum ScriptFailure {
         .0.as_secs()
     )]
     TimedOut(Duration),
+    /// It was ended before it filled the disk.
+    #[error("lacks room on the disk, and nothing is lost; free some space")]
+    NoRoom,
     /// Its machine has killed one of its processes, or could not confine it.
     #[error("was ended by its machine, and nothing is lost")]
     Lost,

@@ -1,5 +1,6 @@
 //! The rules under which a version runs. They are part of its hash.
 
+pub(super) mod built_in_scripts;
 pub(super) mod change;
 pub(crate) mod dumps;
 pub(super) mod further;

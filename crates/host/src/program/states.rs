@@ -80,7 +80,7 @@ pub use quorate_replica::checkpoints::PackedState;
 pub(crate) use scratch::ScratchFiles;
 pub use start::LastSwitch;
 pub(crate) use start::StartPoint;
-pub(crate) use switch::NextState;
+pub(crate) use switch::{DumpOrder, NextState};
 
 use super::{
     FilesError,

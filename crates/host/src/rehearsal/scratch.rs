@@ -133,6 +133,7 @@ fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> 
     }
     let is_evidence = match error {
         ProgramError::Ended { output, .. } => !output.contains(NOT_CONFINED),
+        ProgramError::Script { failure: ScriptFailure::NoRoom, .. } => return doubt(NO_ROOM),
         ProgramError::Script { failure, .. } => *failure != ScriptFailure::Lost,
         ProgramError::NotListening { .. }
         | ProgramError::PortsClosed { .. }

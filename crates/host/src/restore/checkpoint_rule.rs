@@ -14,6 +14,7 @@
 //! 4. Votes count only under a version that has an interval.
 //! 5. A vote for a dump has another hash. A quorum of those makes the checkpoint a dump. They also
 //!    count for a plain checkpoint, once a correct member has voted for that.
+//! 6. From edition 5 on, a plain checkpoint gives up a dump after which the log has no call.
 //!
 //! So f replicas can neither force a checkpoint nor hold one back. In every edition, a split or a
 //! recovery restarts a program that has an interval.
@@ -179,9 +180,9 @@ impl CheckpointRule {
         self.decision = self.decision.max(voters.decision());
     }
 
-    /// Whether a quorum has voted for a dump. That matters only to a version with a script.
-    pub(crate) fn asks_dump(&self) -> bool {
-        self.decision == Some(CheckpointKind::Dump)
+    /// Whether the votes have decided for a dump, if they have decided at all.
+    pub(crate) fn is_dump(&self) -> Option<bool> {
+        self.decision.map(|kind| kind == CheckpointKind::Dump)
     }
 
     /// Counts the vote in an entry.

@@ -17,6 +17,7 @@ use crate::{
     },
     route,
     status::{
+        dump_status::FailedDump,
         metrics::{InstanceMetrics, InstanceProblem},
         state_loss::StateLoss,
     },
@@ -183,6 +184,9 @@ impl OwnProgram {
         self.metrics.publish_called(false);
         let found = self.schedule.start(history, layer2).await;
         self.metrics.publish_version(self.schedule.version());
+        if let Some(entry) = self.schedule.given_up.take() {
+            self.metrics.dumps.publish_given_up(entry);
+        }
         found?;
         // Another attempt would hold up the layer, and the outage has its own attempts.
         if self.outage.as_ref().is_some_and(|it| it.start.as_ref() == self.schedule.start_point()) {
@@ -198,6 +202,7 @@ impl OwnProgram {
             }
             Err(cause) => {
                 self.schedule.on_failed_start(&cause);
+                self.note_failed_dump(&cause).await?;
                 self.schedule.return_to_doubted_files().await?;
                 if let Some(start) = self.schedule.start_point()
                     && self.schedule.is_dump_due()
@@ -223,7 +228,43 @@ impl OwnProgram {
         }
         self.schedule.checks.on_start();
         self.process = Program::new(plan);
-        Ok(self.process.restart().await?)
+        let address = self.process.restart().await?;
+        if self.schedule.may_give_up_dump() {
+            // The raw files stay until a call, which a program without room would never get.
+            self.metrics.disk.check_before()?;
+        }
+        self.metrics.dumps.publish_failure(None);
+        Ok(address)
+    }
+
+    /// Makes this replica vote for a plain checkpoint, if a start has failed at a checkpoint's dump.
+    async fn note_failed_dump(&mut self, cause: &StateLoss) -> Result<(), StateLoss> {
+        let has_failed = !cause.is_waiting_for_secret()
+            && matches!(cause, StateLoss::Program(_) | StateLoss::DiskFull | StateLoss::NoRoom(_));
+        let Some(entry) = self.schedule.start_point().map(|start| start.next) else {
+            return Ok(());
+        };
+        if has_failed && self.schedule.may_give_up_dump() {
+            self.process.stop().await;
+            let discarded = self.schedule.discard_failed_dump().await;
+            self.metrics
+                .dumps
+                .publish_failure(Some(FailedDump { entry, cause: cause.to_string() }));
+            discarded?;
+        }
+        Ok(())
+    }
+
+    /// Returns how long to wait for the votes after a failed dump, unless the log has a call since.
+    /// Another attempt would block the thread that sees them.
+    pub(crate) fn wait_for_votes<D: Disk>(&mut self, history: &CallHistory<D>) -> Option<Duration> {
+        let failed = self.metrics.dumps.failure()?.entry;
+        let schedule = &mut self.schedule;
+        let is_open = schedule.start_point()?.next == failed
+            && schedule.scan_ahead(history).is_ok()
+            && !schedule.is_switch_due()
+            && !schedule.has_reached_call(history);
+        is_open.then(|| Some(schedule.program_plan().ok()?.dump_timeout()))?
     }
 
     /// Stops the program, and any attempt to start it.

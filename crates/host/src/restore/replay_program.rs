@@ -208,7 +208,7 @@ impl ReplayProgram {
         next: Index,
         time: UnixMillis,
     ) -> Result<(), InstanceProblem> {
-        self.switch(next, time, None, true).await?;
+        self.switch(next, time, None, Some(true)).await?;
         self.dump_if_due().await?;
         self.commit_dump().await
     }
@@ -230,7 +230,7 @@ impl ReplayProgram {
         time: UnixMillis,
         position: Option<Position>,
     ) -> Result<(), InstanceProblem> {
-        self.switch(next, time, position, self.checkpoints.asks_dump()).await
+        self.switch(next, time, position, self.checkpoints.is_dump()).await
     }
 
     async fn switch(
@@ -238,7 +238,7 @@ impl ReplayProgram {
         next: Index,
         time: UnixMillis,
         position: Option<Position>,
-        asks_dump: bool,
+        is_dump: Option<bool>,
     ) -> Result<(), InstanceProblem> {
         let version = self.start.version;
         let mut was_called = false;
@@ -253,7 +253,7 @@ impl ReplayProgram {
         if was_called {
             self.commit_dump().await?;
         }
-        let asks_dump = asks_dump && self.states.has_scripts(&version);
+        let dump = self.states.dump_order(&version, is_dump);
         let version = self.deployed.take().unwrap_or(version);
         let versions = self.states.versions();
         let may_adopt = was_called && position.is_none();
@@ -263,7 +263,7 @@ impl ReplayProgram {
             self.skipped = None;
         }
         let layer = position.map(KeptLayer::at);
-        let state = NextState { next, time, version, layer, asks_dump };
+        let state = NextState { next, time, version, layer, dump };
         self.states.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;
         self.move_to_newest_state()
     }

@@ -25,7 +25,7 @@ use crate::{
     layer2::Unbatcher,
     program::{
         Program, ProgramError, ProgramPlan, ScriptFailure, report,
-        states::{KeptStates, NextState, StartPoint},
+        states::{DumpOrder, KeptStates, NextState, StartPoint},
     },
     status::state_loss::StateLoss,
     switching::{dumping, file_checks::FileChecks, run_blocking, saving::SaveAttempts},
@@ -56,6 +56,8 @@ pub(crate) struct VersionSchedule {
     pending: Option<PendingDump>,
     /// The entry of the last raw files from which a replay has kept differing.
     doubted: Option<Index>,
+    /// The entry of a dump that the log has given up, until that is published.
+    pub(super) given_up: Option<Index>,
     checkpoints: CheckpointRule,
     members: Electorate,
     /// Whether replicas announce their states under that version.
@@ -101,6 +103,7 @@ impl VersionSchedule {
             start: None,
             pending: None,
             doubted: None,
+            given_up: None,
             checkpoints: CheckpointRule::NONE,
             members,
             announces: false,
@@ -137,6 +140,18 @@ impl VersionSchedule {
     /// Whether the program must start from a dump of the state at that point.
     pub(crate) fn is_dump_due(&self) -> bool {
         self.start.as_ref().is_some_and(|start| self.states.due_at(start).is_some())
+    }
+
+    /// Whether the members can vote for a plain checkpoint instead, if that dump fails.
+    pub(crate) fn may_give_up_dump(&self) -> bool {
+        self.start.as_ref().is_some_and(|start| self.states.may_give_up_dump(start))
+    }
+
+    /// Frees the disk after a failed dump, or the log might lack room for the votes.
+    pub(crate) async fn discard_failed_dump(&self) -> Result<(), StateLoss> {
+        let states = self.states.clone();
+        let home = self.plan.home.clone();
+        run_blocking(move || states.discard_failed_dump(&home)).await
     }
 
     /// Makes that dump, in the program's folder.
@@ -328,6 +343,13 @@ impl VersionSchedule {
         Ok(())
     }
 
+    /// Whether the next entry to scan is a call.
+    pub(crate) fn has_reached_call<D: Disk>(&self, history: &CallHistory<D>) -> bool {
+        let item = (self.scanned < history.end()).then(|| history.item(self.scanned));
+        let exchange = item.and_then(|item| item.ok()?.exchange);
+        exchange.is_some_and(|exchange| was_called(history.rules.version, &exchange))
+    }
+
     /// Moves to the newest kept state, and puts a layer 2 into that state.
     ///
     /// Without a layer 2, a version that was replaced before it executed anything is skipped, so a
@@ -445,8 +467,12 @@ impl VersionSchedule {
         let Some(start) = self.start.clone() else { return Ok(()) };
         let layer = layer2.zip(due.position).map(|(layer2, position)| layer2.save(position));
         let DueSwitch { time, version, .. } = due;
-        let asks_dump = self.checkpoints.asks_dump() && self.states.has_scripts(&start.version);
-        let state = NextState { next: self.scanned, time, version, layer, asks_dump };
+        let dump = self.states.dump_order(&start.version, self.checkpoints.is_dump());
+        if dump == DumpOrder::GiveUp && version == start.version && self.may_give_up_dump() {
+            info!(next = start.next.0, "the members have given up a dump");
+            self.given_up = Some(start.next);
+        }
+        let state = NextState { next: self.scanned, time, version, layer, dump };
         let states = self.states.clone();
         let home = self.plan.home.clone();
         run_blocking(move || {

@@ -17,14 +17,10 @@ use quorate_gateway::ProgramWarning;
 use quorate_types::Response;
 use std::path::{Path, PathBuf};
 
-/// The smallest margin on a disk of ordinary size.
-const MARGIN_MIN: Room = Room { bytes: 16 << 20, files: 64 };
+const MARGIN_MIN: Room = Room::MARGIN_MIN;
 
 /// A request may be stored several times over: as an upload, in a journal and in a database.
 const BODIES_PER_MARGIN: u64 = 4;
-
-/// The margin takes at most this part of a disk, so that a small one keeps serving.
-const MARGINS_PER_DISK: u64 = 10;
 
 /// The free space that a program's disk must have. The default checks nothing.
 #[derive(Clone, Debug, Default)]
@@ -89,8 +85,7 @@ impl DiskMargin {
 
 fn margin_of(disk: Room, body_max: usize) -> Room {
     let bytes = (body_max as u64).saturating_mul(BODIES_PER_MARGIN).max(MARGIN_MIN.bytes);
-    let most = disk.map(|amount| amount / MARGINS_PER_DISK);
-    Room { bytes: bytes.min(most.bytes), files: MARGIN_MIN.files.min(most.files) }
+    Room { bytes, ..MARGIN_MIN }.on_disk_of(disk)
 }
 
 fn check_margin(free: Room, margin: Room) -> Result<(), StateLoss> {

@@ -1,6 +1,7 @@
 //! Publishes the instance's state for status pages and metrics.
 
 use super::{
+    dump_status::DumpStatus,
     findings::ReplayFindings,
     first_instance::FirstInstance,
     progress::ReplayProgress,
@@ -82,6 +83,8 @@ pub struct InstanceMetrics {
     pub checkpoints: CheckpointStatus,
     /// Why a checkpoint does not come.
     pub votes: VoteStatus,
+    /// The dumps that have failed.
+    pub dumps: DumpStatus,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.

@@ -9,7 +9,8 @@
 //! the vote without one.
 //!
 //! A dump has its own interval and its own hold, and is always rehearsed. It counts only once a
-//! call follows it, so a quiet replica orders one.
+//! call follows it, so a quiet replica orders one. If it fails before that call, the replica votes
+//! for a plain checkpoint, which gives it up.
 
 mod budget;
 mod deadline;
@@ -17,7 +18,7 @@ mod round;
 pub(super) mod tail;
 
 use crate::api::backend::{Node, blocking};
-use budget::Budget;
+use budget::{Budget, DumpPause};
 use deadline::{Deadline, Prospect};
 use quorate_host::{
     CheckpointKind, CheckpointVote, InstanceMetrics, InstanceState,
@@ -74,6 +75,7 @@ pub(crate) async fn vote_for_checkpoints(node: Node) {
         discarded: DiscardedRoutes::among(&node.config.file().instance.discard),
         plain_budget: Budget::new(Instant::now()),
         dump_budget: Budget::new(Instant::now()),
+        dump_pause: DumpPause::default(),
         round: None,
     };
     loop {
@@ -90,12 +92,19 @@ struct Voter<'a> {
     discarded: DiscardedRoutes,
     plain_budget: Budget,
     dump_budget: Budget,
+    dump_pause: DumpPause,
     round: Option<Round>,
 }
 
 impl Voter<'_> {
     async fn step(&mut self) {
         let start = self.instance.last_start();
+        // The next round reads this hold.
+        if let Some(dump) = self.instance.dumps.take_given_up() {
+            let hold = Hold::after_failed_dump(dump.entry, dump.cause);
+            self.store(Some(hold), CheckpointKind::Dump).await;
+            self.dump_pause.on_given_up(Instant::now());
+        }
         let mut round = match self.round.take() {
             Some(round) if round.start == start => round,
             previous => {
@@ -111,14 +120,22 @@ impl Voter<'_> {
         let has_deadline = self.node.config.file().log.erase_after_days.is_some();
         let has_task = round.plain.interval > 0 && (round.needs_votes || has_deadline);
         if (has_task || is_broken || round.probe_at.is_some()) && self.read(&mut round.tail).await {
+            if round.has_committed_dump() {
+                self.dump_pause = DumpPause::default();
+            }
             let situation = Situation {
                 me: self.node.config.me(),
                 committee: self.node.config.committee(),
                 is_erasure_due: self.watch_deadline(&round),
                 may_retry_dump: self.dump_budget.may_retry(Instant::now()),
+                is_dump_paused: self.dump_pause.lasts_at(Instant::now()),
                 now: Instant::now(),
             };
-            if let Some(vote) = round.vote_to_follow(situation, is_broken) {
+            let failed = self.instance.dumps.failure().map(|dump| dump.entry);
+            if let Some(vote) = round.vote_to_give_up(situation, failed) {
+                info!(has_failed_here = failed.is_some(), "voting to give up a dump");
+                self.vote(vote.since, vote.kind).await;
+            } else if let Some(vote) = round.vote_to_follow(situation, is_broken) {
                 info!(kind = ?vote.kind, "following the votes of other members for a checkpoint");
                 self.vote(vote.since, vote.kind).await;
             } else if !is_broken && matches!(self.instance.state(), InstanceState::InStep { .. }) {
@@ -193,7 +210,8 @@ impl Voter<'_> {
 
     /// Orders a probe if the last dump lacks its call. Otherwise a quiet service would never prune.
     async fn call_after_dump(&self, round: &mut Round) {
-        if round.tail.has_call || round.tail.is_decided(self.node.config.committee()) {
+        let tail = &round.tail;
+        if tail.has_call_since(tail.since) || round.tail.is_decided(self.node.config.committee()) {
             round.probe_at = None;
         } else if round.probe_at.is_some_and(|due| due <= Instant::now()) {
             if !matches!(self.node.submit_own(probe).await, Ok(Some(_))) {

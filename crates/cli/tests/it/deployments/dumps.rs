@@ -5,8 +5,9 @@ use super::{
     checkpoints::hold_in,
     rehearsals::{SHOP, TEAS},
 };
-use crate::running::{gateway, wait_for};
-use std::fs;
+use crate::running::{gateway, pid, wait_for, wait_longer_for};
+use rustix::process::{Signal, kill_process};
+use std::{cell::RefCell, fs, thread::sleep, time::Duration};
 
 /// Drops the file that differs. `FAULT` stands for what else it does.
 const SCRIPT: &str = "#!/bin/sh -e
@@ -74,7 +75,7 @@ fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on() {
         wait_for(what, || {
             count += 1;
             fixture.post("/orders", &format!("{item}{count}"));
-            std::thread::sleep(std::time::Duration::from_millis(300));
+            sleep(Duration::from_millis(300));
             is_met()
         });
     };
@@ -92,4 +93,68 @@ fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on() {
     let held_at = fixture.checkpoint(0);
     order_until("tea", "a plain checkpoint", &|| fixture.checkpoint(0) > held_at);
     assert!(fixture.get("/orders").contains("rooibos-held"));
+}
+
+/// Lets the script fail at these members until an order cures it, but in no rehearsal. Only those
+/// offer themselves to the kernel's killer. The member `stopped` does nothing meanwhile.
+fn fail_a_checkpoints_dump(verb: &str, members: &str, stopped: Option<usize>) {
+    let fault = format!(
+        "if [ $1 = {verb} ] && [ $(cat /proc/self/oom_score_adj) != 1000 ] && ! grep -qs cured rows {{}} \
+         && grep -q '/r[{members}]/data' /proc/self/mountinfo; then echo no luck; exit 1; fi"
+    );
+    let script = tempfile::NamedTempFile::new().unwrap();
+    fs::write(script.path(), SCRIPT.replace("FAULT", &fault)).unwrap();
+    let script = format!("--dump={}", script.path().display());
+    let options = [&script, "--checkpoint-entries=1000", "--dump-entries=20"];
+    let Some((fixture, _dev)) = Fixture::shop_from(&noisy_shop(), &options) else { return };
+    let signal = |signal| {
+        let process = stopped.map(|at| pid(fixture.ready["replicas"][at]["pid"].as_u64().unwrap()));
+        process.into_iter().for_each(|process| kill_process(process, signal).unwrap());
+    };
+    let answered = RefCell::new(Vec::new());
+    let order = |item: &str| {
+        let item = format!("{item}-{}-", answered.borrow().len());
+        let url = gateway(&fixture.ready, 2) + "/orders";
+        let run = fixture.user.run(&["curl", "-i", "-d", &item, &url]);
+        sleep(Duration::from_millis(200));
+        run.stdout.lines().next().is_some_and(|line| line.contains(" 204")) && {
+            answered.borrow_mut().push(item);
+            true
+        }
+    };
+    signal(Signal::STOP);
+    wait_for("a failed dump", || order("tea") & fixture.has_logged("no luck"));
+    wait_for("an answer", || order("tea"));
+    if members.len() > 2 {
+        let reason = fixture.wait_for_hold("dump script load");
+        assert!(reason.contains("no luck") && fixture.signed(0) == 0, "{reason}");
+    }
+    signal(Signal::CONT);
+
+    wait_for("the cure", || order("cured"));
+    let earlier = fixture.checkpoint(2);
+    // A hold ends only after two rehearsals, each of which may follow a rest.
+    wait_longer_for("a later dump", Duration::from_secs(300), || {
+        order("tea");
+        (0..3).all(|replica| fixture.signed(replica) > earlier)
+    });
+    let orders = fixture.get("/orders");
+    assert!(answered.borrow().iter().all(|item| orders.contains(item)), "{orders}");
+    let audit = "audit cluster/r2 --config=cluster/r2/quorate.toml --policy=cluster/policy.txt";
+    fixture.user.line(audit).exits(0);
+}
+
+#[test]
+fn a_member_whose_dump_fails_fetches_that_of_the_others() {
+    fail_a_checkpoints_dump("save", "0", None);
+}
+
+#[test]
+fn a_dump_that_fails_at_two_of_three_running_members_is_given_up() {
+    fail_a_checkpoints_dump("save", "01", Some(3));
+}
+
+#[test]
+fn a_dump_that_fails_at_all_members_is_given_up_and_held_until_its_cause_is_gone() {
+    fail_a_checkpoints_dump("load", "0-3", None);
 }

@@ -10,6 +10,9 @@ pub(crate) struct Room {
 }
 
 impl Room {
+    /// The smallest margin on a disk of ordinary size.
+    pub(crate) const MARGIN_MIN: Self = Self { bytes: 16 << 20, files: 64 };
+
     pub(crate) const UNKNOWN: Self = Self { bytes: u64::MAX, files: u64::MAX };
 
     /// Returns what is free on the disk of a path, which need not exist yet.
@@ -31,6 +34,12 @@ impl Room {
             }
         }
         (free, total)
+    }
+
+    /// Returns this margin, but at most a tenth of a disk, so that a small one keeps serving.
+    pub(crate) fn on_disk_of(self, total: Self) -> Self {
+        let most = total.map(|amount| amount / 10);
+        Self { bytes: self.bytes.min(most.bytes), files: self.files.min(most.files) }
     }
 
     pub(crate) fn is_below(self, needed: Self) -> bool {

@@ -155,7 +155,7 @@ impl ProfileChange {
         let parts = Profile {
             image: change.image,
             with: change.with,
-            dump: change.dump,
+            dump: change.dump.map(|dump| dump.in_edition(edition)),
             ..Profile::default()
         };
         self.set_values(Profile { folder, edition, ..parts })
@@ -209,18 +209,21 @@ impl ProfileChange {
         }
     }
 
-    /// Returns its further images, and the scripts. An image takes its script with it.
+    /// Returns its further images, and the scripts in this edition. An image takes its script with
+    /// it.
     pub(crate) fn next_databases(
         &self,
         last: &Profile,
+        edition: u8,
     ) -> Result<(Vec<FurtherImage>, Option<DumpRules>), String> {
         let with = FurtherImage::inherit(&self.with, &last.with)?;
-        let mut inherited = last.dump.clone();
+        let mut inherited = last.dump.clone().map(|dump| dump.by_families(last.edition));
         if let Some(DumpRules { scripts, .. }) = &mut inherited {
             let stays = |name: &String| with.iter().any(|image| image.name == *name);
             scripts.retain(|name, _hash| name == DumpRules::OWN || stays(name));
         }
-        Ok((with, DumpRules::inherit(self.dump.clone(), inherited)))
+        let dump = DumpRules::inherit(self.dump.clone(), inherited);
+        Ok((with, dump.map(|dump| dump.in_edition(edition))))
     }
 }
 
@@ -238,10 +241,10 @@ impl Profile {
     /// would get two hashes.
     pub(crate) fn apply(self, change: &ProfileChange) -> Result<Self, String> {
         let image = change.next_image(&self)?;
-        let (with, dump) = change.next_databases(&self)?;
         // Every release that knows `folder` knows `contained` too.
         let folder = self.folder || change.folder;
         let edition = if folder { self.edition.max(change.edition) } else { 0 };
+        let (with, dump) = change.next_databases(&self, edition)?;
         let mut next = change.set_values(Self {
             folder,
             contained: folder,

@@ -1,5 +1,6 @@
 //! Names the scripts that dump a version's databases. Deployments inherit each of them.
 
+use super::built_in_scripts::BuiltInScript;
 use crate::{program::ProfileChange, text::parse_digest};
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ const CHECKPOINTS_PER_DUMP: u64 = 10;
 pub struct DumpRules {
     /// The hash of each image's script, in hex. The program's own has the name [`Self::OWN`]. In a
     /// request for a version, [`ProfileChange::NONE`] removes a script, and under that name all.
+    /// A request may also name a family of built-in ones, such as `postgres`.
     pub scripts: BTreeMap<String, String>,
     /// The entries between dumps.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,6 +42,31 @@ impl DumpRules {
         rules.scripts.retain(|_name, hash| hash != ProfileChange::NONE);
         rules.entries = asked.entries.or(rules.entries);
         (!rules.scripts.is_empty() || asked.entries.is_some()).then_some(rules)
+    }
+
+    /// Replaces each family's name with the hash of its script in this edition.
+    #[must_use]
+    pub fn in_edition(mut self, edition: u8) -> Self {
+        for name in self.scripts.values_mut() {
+            if let Some(script) = BuiltInScript::of_family(name, edition) {
+                *name = script.hash().to_string();
+            }
+        }
+        self
+    }
+
+    /// Replaces each script that its family's name meant in this edition with that name. A raise
+    /// then brings the new edition's.
+    pub(super) fn by_families(mut self, edition: u8) -> Self {
+        for hash in self.scripts.values_mut() {
+            if let Some(script) =
+                parse_digest(hash).and_then(|hash| BuiltInScript::with_hash(&hash))
+                && BuiltInScript::of_family(script.family, edition) == Some(script)
+            {
+                *hash = script.family.to_owned();
+            }
+        }
+        self
     }
 
     /// Returns the entries between dumps, for a version with this interval of checkpoints.
@@ -115,6 +142,31 @@ mod tests {
             ("none db=B", "A db=A", "db=B"),
         ] {
             assert_eq!(DumpRules::inherit(rules(asked), rules(last)), rules(expected), "{asked}");
+        }
+    }
+
+    #[test]
+    fn a_family_follows_the_edition_and_a_numbered_script_stays() {
+        let hash =
+            |edition| BuiltInScript::of_family("postgres", edition).unwrap().hash().to_string();
+        let (first, second) = (hash(4), hash(5));
+        let dump = |script: &str| {
+            let scripts = [(DumpRules::OWN.to_owned(), script.to_owned())].into();
+            (!script.is_empty()).then_some(DumpRules { scripts, entries: None })
+        };
+        for (running, last, raise, asked, expected) in [
+            (4, "", 0, "postgres", &first),
+            (4, "", 5, "postgres", &second),
+            (4, &first, 0, "", &first),
+            (4, &first, 5, "", &second),
+            (4, &first, 5, &first, &first),
+            (4, &second, 0, "", &second),
+            (5, &first, 5, "", &first),
+            (5, &first, 0, "postgres", &second),
+        ] {
+            let last = Profile { edition: running, dump: dump(last), ..Profile::NEWEST };
+            let change = ProfileChange { edition: raise, dump: dump(asked), ..Default::default() };
+            assert_eq!(last.apply(&change).unwrap().dump, dump(expected), "{change:?}");
         }
     }
 

@@ -74,6 +74,10 @@ impl FurtherImages {
                 let started = self.wait_until(listens, wiring, deadline);
                 with_timers(timeline.clone(), || !listens(), started).await?
             }
+            None if part.has_named_ports => {
+                let started = self.wait_until(|| missing().is_none(), wiring, deadline);
+                with_timers(timeline.clone(), || missing().is_some(), started).await?
+            }
             None => {
                 let quiet = wait_for_quiet(&part.exposed, &view, timeline.as_ref(), self.guards());
                 tokio::select! {

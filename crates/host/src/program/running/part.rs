@@ -66,6 +66,8 @@ pub(super) struct Part {
     image: Option<ImageStart>,
     /// For a further image, the ports that it exposes.
     pub(super) exposed: Vec<u16>,
+    /// Whether its version names those, so that they are no mere documentation.
+    pub(super) has_named_ports: bool,
     /// The folder of the whole program.
     program_home: PathBuf,
     variables: BTreeMap<String, String>,
@@ -109,12 +111,18 @@ impl Part {
             plan: plan.clone(),
             image,
             exposed: Vec::new(),
+            has_named_ports: false,
             program_home: plan.home.clone(),
             variables,
             script: None,
         };
         let part_of = |FurtherStart { name, command, image, ports }| Self {
             plan: plan.of_further(&name, command),
+            has_named_ports: plan
+                .rules()
+                .with
+                .iter()
+                .any(|it| it.name == name && it.ports.is_some()),
             name,
             variables: image.variables.clone(),
             image: Some(image),
@@ -190,14 +198,13 @@ impl Part {
             )?;
         }
         let script_words = self.script_words();
+        let own_command = self.image.as_ref().map(|image| quote_all(&image.command.words));
         let line = match (&mut self.image, script_words) {
             (Some(image), words) => {
                 image.command.words = words.unwrap_or(std::mem::take(&mut image.command.words));
                 String::new()
             }
-            (None, Some(words)) => {
-                Vec::from_iter(words.iter().map(|word| quote_for_shell(word))).join(" ")
-            }
+            (None, Some(words)) => quote_all(&words),
             (None, None) => plan.line().to_owned(),
         };
         let mut command = plan.load_modules(plan.rules(), &line)?;
@@ -207,6 +214,9 @@ impl Part {
                 .and_then(|()| fs::write(modules.join(SCRIPT_FILE), script.text()))
                 .map_err(FilesError::at(&modules))?;
             command.variables.push(("QUORATE_STATE_FOLDERS", self.list_state_folders()));
+            if script.reads_command() || plan.behaviour().tells_scripts_command {
+                command.variables.extend(own_command.map(|words| ("QUORATE_COMMAND", words)));
+            }
         }
         command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
         Ok(PreparedPart { part: self, timeline: None, command })
@@ -230,6 +240,10 @@ impl Part {
         };
         Vec::from_iter(folders.iter().map(|folder| folder.to_string_lossy())).join("\n")
     }
+}
+
+fn quote_all(words: &[String]) -> String {
+    Vec::from_iter(words.iter().map(|word| quote_for_shell(word))).join(" ")
 }
 
 impl PreparedPart {

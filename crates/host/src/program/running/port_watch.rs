@@ -1,8 +1,8 @@
 //! Decides when a further image in a network of its own has started.
 //!
-//! That is when other images can reach all of its ports. But `EXPOSE` is only documentation, so the
-//! start also goes on after a quiet time. Real time never decides, or a slow member's program would
-//! find fewer ports open.
+//! That is when other images can reach all of its ports. But `EXPOSE` is only documentation, so
+//! unless its version names them, the start also goes on after a quiet time. Real time never
+//! decides, or a slow member's program would find fewer ports open.
 
 use crate::{
     listener::Listener,

@@ -1,20 +1,26 @@
 //! Runs a program's dump scripts, each once and in the sandbox of its image.
+//!
+//! The first built-in scripts compare only the counts of rows. So in a rehearsal, their successors
+//! `note` the data before such a `save`, and `compare` it after the `load`.
 
 use super::{Program, part::Part, timeline::with_timers, wiring::Wiring};
 use crate::{
     program::{
-        DumpRules, FilesError, Profile, ProgramError, ProgramPlan, ScriptFailure, files,
+        Author, DumpRules, DumpScript, FilesError, Profile, ProgramError, ProgramPlan,
+        ScriptFailure,
+        files::{self, room::Room},
         sandbox::{NOT_CONFINED, stop::Stopped},
         versions::{ProgramVersions, image::further::remove_others},
     },
     text::parse_digest,
 };
-use quorate_types::Digest;
-use std::time::Duration;
-use tokio::time::timeout;
+use std::{path::Path, time::Duration};
+use tokio::time::{sleep, timeout};
 
 /// A script gets one more second for each of this many bytes.
 const BYTES_PER_SECOND: u64 = 2 << 20;
+
+const ROOM_PERIOD: Duration = Duration::from_millis(20);
 
 impl ProgramPlan {
     /// Returns how long one script may take with the inherited files.
@@ -64,8 +70,20 @@ impl Program {
         verb: &'static str,
     ) -> Result<(), ProgramError> {
         for part in parts.iter().filter(|part| part.has_state()) {
-            if let Some(hash) = scripts.get(&part.name).and_then(|hash| parse_digest(hash)) {
-                self.run_script(part, &hash, verb).await?;
+            let Some(hash) = scripts.get(&part.name).and_then(|hash| parse_digest(hash)) else {
+                continue;
+            };
+            let script = ProgramVersions::beside(&self.plan.home).read_script(&hash)?;
+            // The checker's file would change a real dump's hash, through which old logs replay.
+            let checker = script.checker().filter(|_checker| self.plan.author == Author::Rehearser);
+            let mut runs = vec![(script, verb)];
+            match checker {
+                Some(checker) if verb == "save" => runs.insert(0, (checker, "note")),
+                Some(checker) => runs.push((checker, "compare")),
+                None => {}
+            }
+            for (script, verb) in runs {
+                self.run_script(part, script, verb).await?;
             }
         }
         Ok(())
@@ -75,10 +93,13 @@ impl Program {
     async fn run_script(
         &self,
         part: &Part,
-        hash: &Digest,
+        script: DumpScript,
         verb: &'static str,
     ) -> Result<(), ProgramError> {
-        let script = ProgramVersions::beside(&self.plan.home).read_script(hash)?;
+        let job = match verb {
+            "save" | "load" => format!("dump script {verb}"),
+            _ => format!("check of the dump by {}", script.source.display()),
+        };
         let run = part.with_script(script, verb);
         let prepare = move |plan: &ProgramPlan| Ok((run.prepare()?, plan.script_timeout()));
         let (mut prepared, limit) = self.in_background(prepare).await?;
@@ -87,8 +108,11 @@ impl Program {
         let timeline = self.plan.timeline(&wiring).await;
         prepared.timeline.clone_from(&timeline);
         let mut running = prepared.start(wiring.of_part(part, false)?, false).await?;
-        let is_late =
-            timeout(limit, with_timers(timeline, || true, running.guard.wait())).await.is_err();
+        let ended = timeout(limit, with_timers(timeline, || true, running.guard.wait()));
+        let cut_short = tokio::select! {
+            ended = ended => ended.err().map(|_elapsed| ScriptFailure::TimedOut(limit)),
+            () = wait_for_lack_of_room(&self.plan.home) => Some(ScriptFailure::NoRoom),
+        };
         running.stop().await;
         let (stopped, output) = running.outcome();
         drop(running);
@@ -103,14 +127,22 @@ impl Program {
             Ok(())
         };
         self.in_background(finish).await?;
-        let failure = match stopped {
+        let failure = match (cut_short, stopped) {
             _ if is_lost => ScriptFailure::Lost,
-            _ if is_late => ScriptFailure::TimedOut(limit),
-            Stopped::Clean => return Ok(()),
-            Stopped::Earlier if !output.contains(NOT_CONFINED) => ScriptFailure::Failed,
+            (Some(failure), _) => failure,
+            (None, Stopped::Clean) => return Ok(()),
+            (None, Stopped::Earlier) if !output.contains(NOT_CONFINED) => ScriptFailure::Failed,
             _ => ScriptFailure::Lost,
         };
-        let command = format!("{} dump script {verb}", part.name).trim_start().to_owned();
+        let command = format!("{} {job}", part.name).trim_start().to_owned();
         Err(ProgramError::Script { command, failure, output })
+    }
+}
+
+/// A script that filled the disk would stop the replica's log too.
+async fn wait_for_lack_of_room(home: &Path) {
+    let margin = Room::MARGIN_MIN.on_disk_of(Room::free_and_total(home).1);
+    while !Room::of(home).is_below(margin) {
+        sleep(ROOM_PERIOD).await;
     }
 }

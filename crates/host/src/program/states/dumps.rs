@@ -14,16 +14,22 @@
 //! A version that executes nothing leaves no trace, so the next one needs the raw files again.
 //! Therefore **raw files stay until the log has a call after their dump**
 //! (rule `dump-needs-a-call`). Removing the mark commits the dump, which then outranks them.
+//!
+//! From edition 5 on, a plain checkpoint before that call gives a checkpoint's dump up, and the
+//! files are no longer due (rule `failed-dump-is-given-up`).
 
 use super::{
-    COMMITTING, HASHING, KEPT_PREFIX, KeptStates, StartPoint,
+    COMMITTING, DumpOrder, HASHING, KEPT_PREFIX, KeptStates, StartPoint,
     bug::{StateBug, seeded},
     kept_layer,
     manifest::{Form, Manifest, read_manifest, write_manifest},
     spare::StoreSpare,
     start::KeptState,
 };
-use crate::program::{DumpRules, FilesError, Profile, ProgramPlan, files::ROOTS};
+use crate::program::{
+    DumpRules, FilesError, Profile, ProgramPlan,
+    files::{self, ROOTS},
+};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::{
     files::{make_folder, rename, sync_parent},
@@ -57,7 +63,7 @@ impl KeptStates {
         self.versions().rules_of(version)?.dump
     }
 
-    pub(crate) fn has_scripts(&self, version: &Digest) -> bool {
+    fn has_scripts(&self, version: &Digest) -> bool {
         self.scripts_of(version).is_some()
     }
 
@@ -88,6 +94,32 @@ impl KeptStates {
         let is_due = kept.form == Form::Due || kept.form == Form::Files && writer != start.version;
         let next = self.versions().rules_of(&start.version)?;
         (is_due && next.dump.is_some()).then_some((writer, next))
+    }
+
+    /// Returns what a checkpoint of this version says, if its votes have decided for or against a
+    /// dump.
+    pub(crate) fn dump_order(&self, version: &Digest, is_dump: Option<bool>) -> DumpOrder {
+        let rules = self.versions().rules_of(version).filter(|rules| rules.dump.is_some());
+        match rules.zip(is_dump) {
+            Some((_rules, true)) => DumpOrder::Make,
+            Some((rules, false)) if rules.behaviour().gives_up_dumps => DumpOrder::GiveUp,
+            _ => DumpOrder::None,
+        }
+    }
+
+    /// Whether votes can give up the dump that is due at a point. Files that another version wrote
+    /// would stay due, so checkpoints would follow each other forever.
+    pub(crate) fn may_give_up_dump(&self, start: &StartPoint) -> bool {
+        let is_own =
+            |kept: &KeptState| kept.form == Form::Due && kept.shipped == Some(start.version);
+        start.kept.as_ref().is_some_and(is_own)
+            && self.dump_order(&start.version, Some(false)) == DumpOrder::GiveUp
+    }
+
+    /// Removes what a failed dump has left, here and in the program's folder `home`.
+    pub(crate) fn discard_failed_dump(&self, home: &Path) -> Result<(), FilesError> {
+        let _committing = locked(&COMMITTING);
+        self.drop_pending_dump().and(files::recreate(home, None, None))
     }
 
     /// Returns the entry of the last dump, or of the last state that needed none.

@@ -110,7 +110,7 @@ mod tests {
                 time: UnixMillis(20),
                 version: start.version,
                 layer: None,
-                asks_dump: false,
+                dump: crate::program::states::DumpOrder::None,
             };
             states.switch(home, &start, true, &next).unwrap();
             assert_eq!((kept(states), &states.offered()[1..]), ((9, "tea".into()), &[state][..]));

@@ -35,8 +35,17 @@ pub(crate) struct NextState {
     pub(crate) version: Digest,
     /// The layer, on a chain with a layer 2.
     pub(crate) layer: Option<KeptLayer>,
-    /// Whether a quorum has voted for a dump at this checkpoint.
-    pub(crate) asks_dump: bool,
+    pub(crate) dump: DumpOrder,
+}
+
+/// What the votes for a checkpoint say about a dump.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum DumpOrder {
+    /// Nothing, so files that are due stay so.
+    None,
+    Make,
+    /// If the files are still due, their dump has failed, and the program starts from them.
+    GiveUp,
 }
 
 impl StartPoint {
@@ -48,8 +57,11 @@ impl StartPoint {
         match carried.map(|kept| kept.form) {
             Some(Form::Dump) => Form::Dump,
             _ if !has_files || state.version != self.version => Form::Files,
-            _ if state.asks_dump => Form::Due,
-            form => form.unwrap_or(Form::Files),
+            form => match state.dump {
+                DumpOrder::None => form.unwrap_or(Form::Files),
+                DumpOrder::Make => Form::Due,
+                DumpOrder::GiveUp => Form::Files,
+            },
         }
     }
 }
@@ -214,7 +226,7 @@ impl KeptStates {
             time: UnixMillis(next),
             version,
             layer: None,
-            asks_dump: false,
+            dump: DumpOrder::None,
         };
         states.switch(home, &start, true, &state).unwrap();
         states.pack_newest().unwrap();

@@ -103,7 +103,7 @@ impl Fixture {
 }
 
 fn at(next: u64, version: Digest) -> NextState {
-    NextState { next: Index(next), time: TIME, version, layer: None, asks_dump: false }
+    NextState { next: Index(next), time: TIME, version, layer: None, dump: DumpOrder::None }
 }
 
 fn owned(files: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -279,7 +279,7 @@ pub(super) fn checkpoint(Fixture { states, plan, .. }: &Fixture, next: u64, text
     states.plan(&start, plan).unwrap().create_folder(None).unwrap();
     fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
     let state = NextState {
-        asks_dump: false,
+        dump: DumpOrder::None,
         next: Index(next),
         time: UnixMillis(next),
         version: start.version,

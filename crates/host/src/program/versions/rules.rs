@@ -101,19 +101,23 @@ pub(super) fn find_missing(
     }
     let none = Profile::default();
     let named = asked.named();
-    let mut known = [stored, &[named.clone(), none.clone()]].concat();
     // An image is never inherited, but its volumes and its port are.
-    for rules in &mut known {
-        rules.image = asked.next_image(rules).unwrap_or_default();
-        (rules.with, rules.dump) = asked.next_databases(rules).unwrap_or_default();
-        if asked.image.is_some() {
-            rules.root.clone_from(&named.root);
+    let known_in = |edition| {
+        let mut known = [stored, &[named.clone(), none.clone()]].concat();
+        for rules in &mut known {
+            rules.image = asked.next_image(rules).unwrap_or_default();
+            (rules.with, rules.dump) = asked.next_databases(rules, edition).unwrap_or_default();
+            if asked.image.is_some() {
+                rules.root.clone_from(&named.root);
+            }
         }
-    }
-    let oldest = [none.clone(), Profile { folder: true, ..none }];
+        known
+    };
+    let oldest = [none.clone(), Profile { folder: true, ..none.clone() }];
     let editions =
         (0..=Profile::NEWEST.edition).map(|edition| Profile { edition, ..Profile::NEWEST });
     for base in editions.rev().chain(oldest) {
+        let known = known_in(base.edition);
         let files = hash_files(&base, copy, from.unwrap_or(copy))?;
         let mut all: Vec<_> = Mechanism::combinations()
             .map(|mechanisms| base.clone().with(mechanisms, Vec::new()))

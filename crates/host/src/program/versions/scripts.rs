@@ -5,7 +5,11 @@
 //! ```
 
 use super::ProgramVersions;
-use crate::program::FilesError;
+use crate::program::{
+    FilesError,
+    edition::NEWEST,
+    rules::built_in_scripts::{ALL, BuiltInScript},
+};
 use quorate_proof::sha256;
 use quorate_system::files::write_private;
 use quorate_types::Digest;
@@ -16,12 +20,6 @@ use std::{
 };
 
 const TEXT_BYTES_MAX: usize = 32 << 10;
-
-/// Logs replay through these texts. So a correction gets a new name, such as `postgres-2`.
-const BUILT_IN: [(&str, &str); 2] = [
-    ("postgres", include_str!("../../../dumps/postgres.sh")),
-    ("mariadb", include_str!("../../../dumps/mariadb.sh")),
-];
 
 /// A script that replaces the files which differ between members with a dump, and loads that again.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -36,20 +34,46 @@ fn refusal(path: &Path, reason: impl ToString) -> FilesError {
 }
 
 impl DumpScript {
-    fn built_in() -> impl Iterator<Item = Self> {
-        BUILT_IN.into_iter().map(|(name, text)| Self { source: name.into(), text: text.to_owned() })
+    fn of_built_in(name: &str, script: &BuiltInScript) -> Self {
+        Self { source: name.into(), text: script.text.to_owned() }
     }
 
-    /// Returns the built-in script with this name, or else reads that file.
+    fn built_in() -> impl Iterator<Item = Self> {
+        ALL.iter().map(|script| Self::of_built_in(script.name, script))
+    }
+
+    /// Returns the built-in script with this name, or else reads that file. A family's name gives
+    /// its newest script, which a version of an older edition does not take.
     pub fn named(name: &Path) -> Result<Self, FilesError> {
-        let has_name = |script: &Self| name.as_os_str().eq_ignore_ascii_case(&script.source);
-        match Self::built_in().find(has_name) {
-            Some(script) => Ok(script),
+        let text = name.to_string_lossy().to_ascii_lowercase();
+        let numbered = ALL.iter().find(|script| script.name == text);
+        match numbered.or(BuiltInScript::of_family(&text, NEWEST)) {
+            Some(script) => Ok(Self::of_built_in(&text, script)),
             None if name.exists() => Self::read(name),
             None => {
                 Err(refusal(name, "there is no such file; `postgres` and `mariadb` are built in"))
             }
         }
+    }
+
+    /// Returns how a request for a version names it: by its family, or else by its hash.
+    #[must_use]
+    pub fn asked_name(&self) -> String {
+        let built_in = BuiltInScript::with_hash(&self.hash());
+        let family = built_in.map(|script| script.family).filter(|it| self.source == Path::new(it));
+        family.map_or_else(|| self.hash().to_string(), str::to_owned)
+    }
+
+    /// Whether it takes its server's settings from the image's command, in every edition.
+    pub(crate) fn reads_command(&self) -> bool {
+        BuiltInScript::with_hash(&self.hash()).is_some_and(|script| !script.is_first())
+    }
+
+    /// For a family's first script, returns the one that can check its dumps.
+    pub(crate) fn checker(&self) -> Option<Self> {
+        let first = BuiltInScript::with_hash(&self.hash()).filter(|script| script.is_first())?;
+        let newest = BuiltInScript::of_family(first.family, NEWEST)?;
+        Some(Self::of_built_in(newest.name, newest))
     }
 
     /// Reads a file.
@@ -101,7 +125,7 @@ impl DumpScript {
     /// Whether every member has it without a file.
     #[must_use]
     pub fn is_built_in(&self) -> bool {
-        BUILT_IN.iter().any(|(_name, text)| *text == self.text)
+        ALL.iter().any(|script| script.text == self.text)
     }
 
     /// Returns the built-in script with this hash.
@@ -166,19 +190,21 @@ mod tests {
         for script in DumpScript::built_in() {
             assert!(parse(script.text.as_bytes()).unwrap().is_built_in());
         }
-        assert!(DumpScript::named(Path::new("MariaDB")).unwrap().is_built_in());
+        let named = |name| DumpScript::named(Path::new(name)).unwrap();
+        assert_eq!(named("MariaDB").asked_name(), "mariadb");
+        assert_eq!(named("mariadb-2").asked_name(), named("mariadb").hash().to_string());
+        assert_eq!(named("mariadb-1").checker(), Some(named("mariadb-2")));
+        assert_eq!(named("mariadb-2").checker(), None);
     }
 
     #[test]
-    fn the_built_in_scripts_never_change() {
+    fn the_released_scripts_never_change() {
         let hashes = [
             "49200cdd6418d104ec93cf9dacee26e08ceb33b446f4b6451f006a8d86f302e1",
             "9f684dd2e03c2aa921329ed7b0a8d060bcee5f862e8a4f4eed7653a954d30ed5",
         ];
-        assert_eq!(
-            Vec::from_iter(DumpScript::built_in().map(|script| script.hash().to_string())),
-            hashes
-        );
+        let hash = |name| DumpScript::named(Path::new(name)).unwrap().hash().to_string();
+        assert_eq!(["postgres-1", "mariadb-1"].map(hash), hashes);
     }
 
     #[test]

@@ -53,6 +53,25 @@ impl Budget {
     }
 }
 
+/// Delays the next dump after one that was given up. Each costs clients a pause, and its rehearsal
+/// may well have passed, so only a committed dump ends the doubling.
+#[derive(Default)]
+pub(super) struct DumpPause {
+    length: Duration,
+    end: Option<Instant>,
+}
+
+impl DumpPause {
+    pub(super) fn on_given_up(&mut self, now: Instant) {
+        self.length = (self.length * 2).clamp(RETRY_MIN, RETRY_MAX);
+        self.end = Some(now + self.length);
+    }
+
+    pub(super) fn lasts_at(&self, now: Instant) -> bool {
+        self.end.is_some_and(|end| now < end)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,6 +95,18 @@ mod tests {
         assert_eq!(rehearsed[..5], [true; 5]);
         let seconds = rehearsed.iter().filter(|has_run| **has_run).count() * 2;
         assert!((1_000..1_150).contains(&seconds), "{seconds}");
+    }
+
+    #[test]
+    fn each_dump_that_is_given_up_doubles_the_pause() {
+        let now = Instant::now();
+        let mut pause = DumpPause::default();
+        assert!(!pause.lasts_at(now));
+        for seconds in [10, 20, 40] {
+            pause.on_given_up(now);
+            assert!(pause.lasts_at(now + SECOND * (seconds - 1)));
+            assert!(!pause.lasts_at(now + SECOND * seconds));
+        }
     }
 
     #[test]

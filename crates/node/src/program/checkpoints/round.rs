@@ -65,6 +65,8 @@ pub(super) struct Situation {
     pub(super) is_erasure_due: bool,
     /// Whether a dump that is held may be rehearsed again.
     pub(super) may_retry_dump: bool,
+    /// Whether no dump is tried yet, because the last one was given up.
+    pub(super) is_dump_paused: bool,
     pub(super) now: Instant,
 }
 
@@ -126,6 +128,29 @@ impl Round {
         Some(CheckpointVote { replica: me, since, kind }).filter(|vote| !self.tail.has_cast(*vote))
     }
 
+    /// Returns the vote that gives up a dump: because it has `failed` here, or for a correct member.
+    /// Without a call since its switch, a restart can lose nothing, so no rehearsal is needed.
+    pub(super) fn vote_to_give_up(
+        &self,
+        Situation { me, committee, .. }: Situation,
+        failed: Option<Index>,
+    ) -> Option<CheckpointVote> {
+        let voters = |since: &Index| self.tail.voters(*since, committee);
+        let backed = self.tail.wanted_by_others(committee);
+        let backed = backed.filter(|since| voters(since).for_plain.has_one_correct());
+        let since = failed.max(backed).filter(|since| *since >= self.tail.since)?;
+        let vote = CheckpointVote { replica: me, since, kind: CheckpointKind::Plain };
+        let is_open = !self.tail.has_call_since(since) && voters(&since).decision().is_none();
+        (is_open && !self.tail.has_cast(vote)).then_some(vote)
+    }
+
+    /// Whether the round has begun with a dump, which a call has committed.
+    pub(super) fn has_committed_dump(&self) -> bool {
+        let since = self.tail.since;
+        self.dump.as_ref().is_some_and(|dump| dump.since == since)
+            && self.tail.has_call_since(since)
+    }
+
     /// Returns the checkpoint that the replica should rehearse and vote for now.
     pub(super) fn next_vote(&mut self, situation: Situation) -> Option<CheckpointKind> {
         let Situation { committee, now, .. } = situation;
@@ -147,6 +172,7 @@ impl Round {
     fn wants_dump(&self, situation: Situation) -> bool {
         let Some(dump) = &self.dump else { return false };
         if self.plain.is_held()
+            || situation.is_dump_paused
             || dump.is_held() && !situation.may_retry_dump
             || self.has_cast(situation.me, CheckpointKind::Dump)
         {
@@ -207,6 +233,7 @@ mod tests {
             committee: committee(),
             is_erasure_due: false,
             may_retry_dump: false,
+            is_dump_paused: false,
             now: Instant::now(),
         }
     }
@@ -277,6 +304,29 @@ mod tests {
             round.plain.judge(Verdict::Untested(reason.into()));
             assert_eq!(round.vote_to_follow(situation(), false), None);
         }
+    }
+
+    #[test]
+    fn a_dump_is_given_up_after_a_failure_or_for_a_correct_member_but_never_after_a_call() {
+        // The dump's switch is before entry 17, and the round is still that of the previous one.
+        for (entries, failed, is_cast) in [
+            ("c d1@15", true, true),
+            ("c d1@15", false, false),
+            ("c d1@15 3@17", false, false),
+            ("c d1@15 3@17 d2@17", false, false),
+            ("c d1@15 3@17 2@17", false, true),
+            ("c d1@15 3@17 2@17 c", false, false),
+            ("c d1@15 c", true, false),
+            ("c d1@15 0@17", true, false),
+            ("c d1@15 0@17 e", true, true),
+            ("c d1@15 1@17 2@17 3@17", true, false),
+        ] {
+            let vote = round(entries, 10).vote_to_give_up(situation(), failed.then_some(Index(17)));
+            let expected = CheckpointVote { replica: ReplicaId(0), since: Index(17), kind: Plain };
+            assert_eq!(vote, is_cast.then_some(expected), "{entries}");
+        }
+        let paused = Situation { is_dump_paused: true, may_retry_dump: true, ..situation() };
+        assert_eq!(round("c c c c c", 20).next_vote(paused), Some(Plain));
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub(in crate::program) struct Tail {
     /// The first entry that has not been read.
     pub(super) next: Index,
     vote_entries: u64,
-    pub(super) has_call: bool,
+    last_call: Option<Index>,
     /// Whether a deployment was decided, so that a switch comes anyway.
     has_decision: bool,
     /// The time of the first request of a client.
@@ -28,7 +28,7 @@ impl Tail {
             since,
             next: since,
             vote_entries: 0,
-            has_call: false,
+            last_call: None,
             has_decision: false,
             first_request: None,
             votes: BTreeMap::new(),
@@ -49,7 +49,9 @@ impl Tail {
             let newest = self.votes.entry((replica, kind)).or_insert(since);
             *newest = since.max(*newest);
         }
-        self.has_call |= was_called(chain, exchange);
+        if was_called(chain, exchange) {
+            self.last_call = Some(entry);
+        }
         self.has_decision |= deploy::decided(chain, exchange).is_some();
         if self.first_request.is_none()
             && !deploy::is_deployment(chain, &exchange.request)
@@ -85,6 +87,11 @@ impl Tail {
         self.votes.get(&(replica, kind)) >= Some(&since)
     }
 
+    /// Whether the program was called in this entry, or in a later one.
+    pub(super) fn has_call_since(&self, first: Index) -> bool {
+        self.last_call >= Some(first)
+    }
+
     pub(super) fn has_voted(&self, replica: ReplicaId, since: Index) -> bool {
         let kinds = [CheckpointKind::Plain, CheckpointKind::Dump];
         kinds.into_iter().any(|kind| self.has_cast(CheckpointVote { replica, since, kind }))
@@ -94,7 +101,7 @@ impl Tail {
     /// they would feed a short interval.
     pub(super) fn has_passed(&self, interval: u64, after: Index) -> bool {
         let end = self.next.0 - self.vote_entries;
-        self.has_call && end / interval > after.0 / interval
+        self.has_call_since(self.since) && end / interval > after.0 / interval
     }
 
     /// Returns the switch after which a correct member wants a checkpoint that lacks votes.

@@ -19,7 +19,7 @@ pub(super) enum Backing {
     None,
     /// f + 1 other members have voted, so a correct one has evidence. That only ends a doubt.
     CorrectMember,
-    /// The way back is never refused, because operators may have no other.
+    /// Operators may have no other way than back.
     WayBack,
 }
 
@@ -66,6 +66,12 @@ impl Node {
         let voter = (self.config.me(), self.config.committee());
         let backing = match verdict {
             Verdict::Passed(_) | Verdict::Exempt(_) => Backing::None,
+            // An older release may be unable to load a newer dump, which would stop a service.
+            Verdict::Failed(Fault { kind: FaultKind::NotStarting, .. })
+                if !instance.is_broken() =>
+            {
+                Backing::None
+            }
             _ if self.is_previous(versions, version, deployments).await? => Backing::WayBack,
             _ if follows_correct_member(version, &self.deployments(), voter) => {
                 Backing::CorrectMember

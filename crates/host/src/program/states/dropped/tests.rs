@@ -1,7 +1,7 @@
 use super::*;
 use crate::program::{
     Profile, files,
-    states::{NextState, tests::Fixture},
+    states::{DumpOrder, NextState, tests::Fixture},
 };
 use quorate_gateway::Audience;
 use quorate_types::{Index, UnixMillis};
@@ -58,8 +58,13 @@ fn run(version: Version<'_>, written: &str) -> (Fixture, Digest) {
 }
 
 fn keep(Fixture { states, plan, .. }: &Fixture, version: Digest) {
-    let state =
-        NextState { next: Index(5), time: UnixMillis(5), version, layer: None, asks_dump: false };
+    let state = NextState {
+        next: Index(5),
+        time: UnixMillis(5),
+        version,
+        layer: None,
+        dump: DumpOrder::None,
+    };
     states.switch(&plan.home, &states.start_point(plan).unwrap(), true, &state).unwrap();
 }
 

@@ -6,7 +6,9 @@ use crate::program::{
     Change, Profile, ProfileChange,
     files::file_times::FileTimes,
     report::status,
-    states::{NextState, PackedState, StartPoint, kept_layer::KeptLayer, tests::Fixture},
+    states::{
+        DumpOrder, NextState, PackedState, StartPoint, kept_layer::KeptLayer, tests::Fixture,
+    },
 };
 use quorate_gateway::Audience;
 use quorate_proof::sha256;
@@ -63,7 +65,7 @@ impl Instance {
             time: UnixMillis(next),
             version,
             layer,
-            asks_dump: false,
+            dump: DumpOrder::None,
         };
         fixture.states.switch(&fixture.plan.home, &start, true, &state).unwrap();
         Self::start(fixture, next)

@@ -31,6 +31,8 @@ enum Step {
     Adopt(PackedState, Vec<u8>),
     /// Goes back to the last dump, and returns.
     Doubt,
+    /// Fails to load its dump, and follows the plain checkpoint that gives that up.
+    GiveUp,
 }
 
 impl Member {
@@ -88,7 +90,8 @@ impl Member {
     fn serve_until(&self, next: u64, pages: &str, asks_dump: bool) {
         let start = self.start_and_commit();
         fs::write(self.file("pages"), pages).unwrap();
-        let state = NextState { asks_dump, ..at(next, start.version) };
+        let dump = self.states.dump_order(&start.version, Some(asks_dump));
+        let state = NextState { dump, ..at(next, start.version) };
         self.states.switch(&self.plan.home, &start, true, &state).unwrap();
         self.states.pack_newest().unwrap();
     }
@@ -105,6 +108,13 @@ impl Member {
                 self.states.write_fetched_part(0, bytes).unwrap();
                 assert_eq!(self.states.adopt_fetched(state), Ok(true));
                 assert_eq!(self.states.commit_dump(&start, &dump.unwrap()), Ok(false));
+            }
+            Step::GiveUp => {
+                let (start, _dump) = self.start();
+                assert!(self.states.may_give_up_dump(&start));
+                self.states.discard_failed_dump(&self.plan.home).unwrap();
+                let state = NextState { dump: DumpOrder::GiveUp, ..at(12, start.version) };
+                self.states.switch(&self.plan.home, &start, false, &state).unwrap();
             }
             Step::Doubt => {
                 assert_eq!(self.states.doubt_raw_files(), Ok(true));
@@ -182,6 +192,28 @@ fn a_version_that_gets_no_call_leaves_the_raw_files_to_the_next() {
 }
 
 #[test]
+fn only_a_plain_checkpoint_of_edition_5_gives_a_dump_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = Member::due(folder.path(), "own");
+    let Member { plan, states } = &member;
+    let (start, _dump) = member.start();
+    let older = Profile { edition: 4, ..plan.rules().clone() }.join("run");
+    let older = states.versions().add(&older, None).unwrap().0;
+    assert_eq!(states.dump_order(&older, Some(false)), DumpOrder::None);
+
+    // A split restarts the program without any vote.
+    let dump = states.dump_order(&start.version, None);
+    states.switch(&plan.home, &start, false, &NextState { dump, ..at(10, start.version) }).unwrap();
+    member.take(&Step::GiveUp);
+    assert!(member.start().1.is_none() && member.pages() == "tea;deleted own");
+    states.pack_newest().unwrap();
+    assert_eq!((member.offered(), states.last_dump()), (vec![5], Index(5)));
+    member.serve_until(15, "tea,milk;own", true);
+    member.start_and_commit();
+    assert_eq!((member.offered(), member.pages().as_str()), (vec![5, 15], "tea,milk"));
+}
+
+#[test]
 fn damaged_raw_files_give_way_to_the_last_dump() {
     let folder = tempfile::tempdir().unwrap();
     let member = Member::due(folder.path(), "own");
@@ -242,6 +274,14 @@ fn stop_everywhere(step: &Step, bug: Option<StateBug>) -> Option<usize> {
         let is_raw = !member.states.start_point(&member.plan).unwrap().is_dump();
         let had_call = matches!(step, Step::Commit | Step::Adopt(..));
         assert!(is_raw || had_call, "raw files stay until the log has a call after their dump");
+        if matches!(step, Step::GiveUp) && member.states.kept_entry() == Some(Index(12)) {
+            assert!(member.start().1.is_none() && member.pages() == "tea;deleted own");
+            assert_eq!(member.states.pending_dump(), None);
+            if ended == Ended::Completed {
+                return Some(changes);
+            }
+            continue;
+        }
         member.take(&Step::Commit);
         assert_eq!((member.pages(), member.states.offered()), ("tea".into(), vec![agreed]));
         assert_eq!(member.files_with("deleted"), [] as [PathBuf; 0]);
@@ -255,7 +295,7 @@ fn stop_everywhere(step: &Step, bug: Option<StateBug>) -> Option<usize> {
 #[test]
 fn a_dump_survives_a_kill_before_every_change_of_a_file() {
     let (state, bytes) = without_syncs(dump_of_peer).unwrap();
-    for step in [Step::Start, Step::Commit, Step::Adopt(state, bytes), Step::Doubt] {
+    for step in [Step::Start, Step::Commit, Step::Adopt(state, bytes), Step::Doubt, Step::GiveUp] {
         let stops = without_syncs(|| stop_everywhere(&step, None)).unwrap();
         assert!(stops.is_none_or(|stops| stops >= 3), "only {stops:?} stops");
     }

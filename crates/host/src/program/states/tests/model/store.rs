@@ -4,7 +4,7 @@ use crate::program::{
     Profile, ProgramPlan,
     files::{self, ROOTS},
     states::{
-        KEPT_PREFIX, KeptStates, NextState, PackedState,
+        DumpOrder, KEPT_PREFIX, KeptStates, NextState, PackedState,
         kept_layer::KeptLayer,
         served::ServedFiles,
         tests::{TIME, plan_in},
@@ -156,7 +156,7 @@ impl Store {
             time: TIME,
             version: start.version,
             layer,
-            asks_dump: false,
+            dump: DumpOrder::None,
         };
         self.states.switch(&self.plan.home, &start, has_executed, &state).unwrap();
     }
