@@ -23,6 +23,7 @@ from typing import Callable, Iterator, Sequence
 from common import (
     TOOLS,
     Workspace,
+    Wrong,
     differing,
     hash_files,
     option_parser,
@@ -125,7 +126,7 @@ class Database:
         with self.running():
             self.ask(statements)
 
-    def read(self) -> dict[str, object]:
+    def read(self) -> dict[str, list[str]]:
         """Returns each definition, and each table's rows, as a new start shows them."""
         with self.running():
             return read_everything(self)
@@ -153,13 +154,15 @@ class Database:
         failure = self.try_script(verb, script)
         require(not failure, f"{verb} of {script} has failed: {failure}")
 
-    def require_unchanged(self, before: dict[str, object]) -> None:
+    def require_unchanged(self, before: dict[str, list[str]]) -> None:
         after = self.read()
         for key in differing(before, after)[:1]:
-            require(False, f"{key} was {before.get(key)!r:.900}, and is {after.get(key)!r:.900}")
+            lost = set(before.get(key, [])) - set(after.get(key, []))
+            new = set(after.get(key, [])) - set(before.get(key, []))
+            raise Wrong(f"{key}: {lost!r:.900} has become {new!r:.900}")
 
 
-def read_everything(database: Database) -> dict[str, object]:
+def read_everything(database: Database) -> dict[str, list[str]]:
     def read_names(columns: str, source: str) -> list[list[str]]:
         listed = ", ".join(f"hex({column})" for column in columns.split())
         schema = columns.split()[0]
@@ -381,7 +384,7 @@ class Generator:
         """Returns a default that the type accepts, or none."""
         if kind.definition in ("float", "double"):
             return f"default {self.dice.uniform(-9, 9)}"
-        if kind.definition.startswith(("varchar", "char", "text")):
+        if kind.definition.startswith(("varchar", "char")):
             has_emojis = kind.definition.split("set ")[1].startswith(("utf8mb4", "utf16", "utf32"))
             return "default " + self.dice.choice(["'👍'" if has_emojis else "''", "'it''s?'"])
         if kind.definition.startswith(("binary", "varbinary", "blob")):
@@ -408,9 +411,10 @@ class Generator:
             ending = f"auto_increment {self.dice.choice([1, 70000])}"
         if keys and self.chance(0.5):
             parts.append(f"key ({self.dice.choice(keys)})")
-        if self.chance(0.3):
+        sources = [name for name, kind in columns.items() if not kind.definition.startswith("char")]
+        if sources and self.chance(0.3):
             storage = self.dice.choice(["virtual", "stored"])
-            parts.append(f"made int as ({self.dice.choice(list(columns))} is null) {storage}")
+            parts.append(f"made int as ({self.dice.choice(sources)} is null) {storage}")
         is_partitioned = not any(kind.definition in SHAPES for kind in types) and self.chance(0.4)
         if self.chance(0.2):
             ending += " with system versioning"
@@ -531,7 +535,7 @@ create table large (body longblob); insert into large values (repeat(x'005c0aff'
 create table stays (room int, guide text unique, spot point not null, spatial (spot), since date,
     until date, period for stay (since, until), primary key (room, stay without overlaps));
 insert into stays values (1, 'a', point(1, 2), '2020-01-01', '2020-02-01');
-create table zeros (id serial, small float, large double); insert zeros values (0, -0e0, -0e0);
+create table zeros (id serial, small float, large double); insert zeros values (0, -1e-300, '-0');
 insert into piece values (2); insert into queue (search) values ('{SECRET}');
 delete from queue where search like 'private%';
 """

@@ -264,12 +264,15 @@ from quorate_tables left join quorate_columns using (name),
   (select 'row_start' as field, 10000 as position union select 'row_end', 10001) as implicit
 where period <> '' group by name, implicit.field, implicit.position having not max(is_period);
 
--- A FLOAT prints only six digits, and the label of an ENUM can be empty or look like a number.
+-- A FLOAT prints only six digits, and only an underflow gives it a negative zero. The label of an
+-- ENUM can be empty, or look like a number.
 create temporary table quorate_values (key (name(200))) engine = Aria collate utf8mb4_bin
 select *, replace(concat(name, '.', field), '\n', ' ') as label,
   type in ('enum', 'set', 'bit') as is_numbered,
   concat('cast(', case
-    when type in ('float', 'double') then concat('cast(', field, ' as double)')
+    when type = 'float' then concat('if(', field, ' = 0 and atan2(', field,
+      ', -1) < 0, -1e-300, cast(', field, ' as double))')
+    when type = 'double' then concat('cast(', field, ' as double)')
     when type in ('enum', 'set', 'bit') then concat('cast(', field, ' as unsigned)')
     else field end, ' as binary)') as bytes
 from quorate_columns join quorate_tables using (name) where kind <> 'VIEW';
