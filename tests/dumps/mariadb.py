@@ -6,9 +6,11 @@ definition and every value, and does not use the script's fingerprint.
 
 from __future__ import annotations
 
+import os
 import random
 import shlex
 import shutil
+import signal
 import struct
 import subprocess
 import sys
@@ -48,8 +50,8 @@ character-set-server=utf8mb4
 collation-server=utf8mb4_general_ci
 """
 
-SESSION = """set time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO',
-    autocommit = 1, sql_safe_updates = 0;
+SESSION = """set names utf8mb4, time_zone = '+00:00', autocommit = 1, sql_safe_updates = 0,
+    sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO';
 """
 
 # A new server fills these tables of `mysql` itself.
@@ -137,6 +139,9 @@ class Database:
         ended = self.space.run_script(
             script, verb, self.volume, self.lab.programs, self.tools, command
         )
+        # The first script leaves its server running when it fails.
+        for pid_file in self.space.temporary.glob("*/pid"):
+            os.kill(int(pid_file.read_text()), signal.SIGKILL)
         output = ended.stdout + ended.stderr
         require(SECRET not in output, f"{verb} has printed a value: {output}")
         require(bool(output) == bool(ended.returncode), f"{verb} ends with {ended}")
@@ -180,6 +185,8 @@ def read_everything(database: Database) -> dict[str, list[str]]:
         name = quote_name(column)
         is_number = kind in ("float", "double", "enum", "set", "bit")
         value = f"concat({name} * 1e0, '/', hex({name}))" if is_number else f"hex(concat({name}))"
+        if kind == "year":
+            value = f"year({name})"
         if kind in ("float", "double"):
             # Only this shows the sign of a zero.
             value = f"concat({value}, '/', atan2({name}, -1))"
@@ -360,7 +367,7 @@ class Generator:
             Type(f"datetime({pick([0, 3, 6])})", self.moment),
             Type(f"timestamp({pick([0, 6])})", self.moment),
             Type(f"time({pick([0, 6])})", self.duration),
-            Type("year", lambda: str(pick([0, 1901, 2000, 2155]))),
+            Type(pick(["year", "year(2)"]), lambda: str(pick([0, 1901, 2000, 2155]))),
             Type(encoded("char(9)"), self.text),
             Type(encoded("varchar(40)"), self.text),
             Type(encoded("varchar(300) compressed"), self.text, is_key=False),
@@ -495,8 +502,8 @@ def check_seed(lab: Lab, seed: int) -> None:
 
 # Both scripts can dump this.
 PLAIN = """
-create table Orders (id serial, name varchar(20) not null default 'é', kind enum('a', '?'),
-    price float default 1.5, twice double as (price * 2) stored);
+create table Orders (id serial, name varchar(20) charset utf8mb4 not null default 'é',
+    kind enum('a', '?'), price float default 1.5, twice double as (price * 2) stored);
 insert into Orders (name, kind) values ('3d', 'a'), ('nano', '?'), ('zebra 👍', null), ('x', 1);
 delete from Orders where name = 'x';
 create table parts (id int primary key) partition by hash (id) partitions 2;
@@ -522,11 +529,12 @@ DEMANDING = f"""
 install soname 'ha_archive';
 create table archive (line text) engine Archive; insert into archive values ('b'), ('a');
 create table sheet (line text not null) engine CSV; insert into sheet values ('b'), ('a');
+create table `é表` (born year(2)); insert into `é表` values (1950), (0);
 create table piece (id int) engine MyISAM; insert into piece values (1);
 create table merged (id int) engine Merge union (piece);
 create table cache (id int default nextval(tickets)) engine Memory;
 create table places (latitude float default 52.520008, longitude float not null default 13.404954,
-    mood varchar(4) not null default '👍');
+    mood varchar(4) charset utf8mb4 not null default '👍');
 insert into places (latitude) values (52.520008), (16777215), (1e-40);
 set foreign_key_checks = 0, check_constraint_checks = 0;
 create table sessions (owner bigint unsigned references Orders (id), until int check (until > 9));
@@ -557,6 +565,8 @@ def an_ordinary_database_dumps_with_its_settings(lab: Lab) -> None:
     options += ["--general-log", "--general-log-file=queries.txt", "--log-error=errors"]
     options += ["--slow-query-log", "--long-query-time=0", "--log-output=FILE,TABLE"]
     options += ["--init-connect", "set names utf8mb4", "--event-scheduler=ON"]
+    options += ["--skip-character-set-client-handshake", "--character-set-server=latin1"]
+    options += ["--collation-server=latin1_swedish_ci"]
     database = lab.create(TIME_ZONE + PLAIN + DEMANDING, options, "busybox")
     database.options.append("--default-time-zone=Europe/Berlin")
     kept = {".my-healthcheck.cnf": "[client]", "my-keys/server.pem": "key", ".cache/flag": ""}

@@ -152,6 +152,7 @@ start() {
     --skip-networking --skip-grant-tables --skip-slave-start --max-allowed-packet=1G \
     --max-statement-time=0 --net-read-timeout=86400 --net-write-timeout=86400 --wait-timeout=86400 \
     --max-session-mem-used=9223372036854775807 --query-cache-type=0 \
+    --loose-character-set-client-handshake=1 \
     --secure-file-priv= --secure-timestamp=NO --explicit-defaults-for-timestamp=1 &
   server=$!
   until [ -S "$temporary/socket" ] &&
@@ -246,7 +247,8 @@ select concat('`', replace(table_schema, '`', '``'), '`.`', replace(table_name, 
     as name,
   concat('`', replace(column_name, '`', '``'), '`') as field,
   length(column_type) - length(replace(column_type, ',', '')) as commas,
-  ordinal_position as position, data_type as type, character_set_name as encoding,
+  if(column_type = 'year(2)', 'short year', data_type) as type,
+  ordinal_position as position, character_set_name as encoding,
   ifnull(generation_expression in ('ROW START', 'ROW END'), false) as is_period,
   is_generated = 'ALWAYS' and generation_expression not in ('ROW START', 'ROW END') as is_computed,
   extra like '%VIRTUAL%' as is_virtual,
@@ -273,6 +275,7 @@ select *, replace(concat(name, '.', field), '\n', ' ') as label,
     when type = 'float' then concat('if(', field, ' = 0 and atan2(', field,
       ', -1) < 0, -1e-300, cast(', field, ' as double))')
     when type = 'double' then concat('cast(', field, ' as double)')
+    when type = 'short year' then concat('lpad(year(', field, '), 4, 0)')
     when type in ('enum', 'set', 'bit') then concat('cast(', field, ' as unsigned)')
     else field end, ' as binary)') as bytes
 from quorate_columns join quorate_tables using (name) where kind <> 'VIEW';
