@@ -92,6 +92,7 @@ TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/programs/database.py
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/network.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide
+    tests/dumps
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
     tests/session/hosts/operate.py tests/session/hosts/tier.py tests/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
@@ -386,6 +387,21 @@ stage_services() {
 has_postgres() {
     command -v postgres > /dev/null || ls /usr/lib/postgresql/*/bin/postgres > /dev/null ||
         install_package postgresql
+}
+
+# Dumps and loads random databases with the built-in scripts.
+stage_dumps() {
+    has_postgres || skipped "PostgreSQL cannot be installed"
+    [ -x /usr/sbin/mariadbd ] || install_package mariadb-server || skipped "MariaDB is missing"
+    { command -v busybox && command -v mawk; } > /dev/null || install_package busybox mawk ||
+        skipped "BusyBox or mawk is missing"
+    local database count=0 dumped
+    for database in postgres mariadb; do
+        python3 "tests/dumps/$database.py" --seeds "1..$(sample 3 50)" | tee "$LOGS/dumped.log"
+        dumped=$(sed -n 's/^executed: \([0-9]*\) databases dumped$/\1/p' "$LOGS/dumped.log")
+        count=$((count + dumped))
+    done
+    executed "$count" "databases dumped"
 }
 
 # Tests the session tier with a real PostgreSQL: first each supported driver, then whole programs.

@@ -2,8 +2,9 @@
 """Measures clients' pause at a dump of PostgreSQL, to the same dump and load without Quorate.
 
 Two of three replicas run under `hybster`, so that each has a core even on a small machine. The peer
-is two such databases at once: a stop, the built-in script's `save` and `load`, and a start. It needs
-PostgreSQL's programs, and under the superuser also the user `postgres`.
+is two such databases at once: a stop, `save` and `load` of the first built-in script, which
+compares no rows, and a start. It needs PostgreSQL's programs, and under the superuser also the
+user `postgres`.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ def take_dump(cluster: Cluster) -> float:
 def measure_replica(options: argparse.Namespace, work: Path, size_mb: int) -> Dump:
     database_port = str(options.port + 300)
     line = shlex.join([sys.executable, "-S", "database.py", str(options.programs), database_port])
-    program = f"--files app --run {shlex.quote(line)} --own-port {database_port} --dump postgres"
+    program = f"--files app --run {shlex.quote(line)} --dump postgres"
     program += " --checkpoint-entries 1000000 --call-timeout 60000 --start-time 60"
     files = [PROGRAMS / "database.py"]
     with temporary_cluster(options.binary, options.port, program, files, work) as cluster:

@@ -263,7 +263,9 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
 /// so that members get the same chain, whichever release they run.
 fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Profile {
     let newest = replicas.iter().filter_map(|member| member.edition).max();
-    Profile { edition: program.edition.or(newest).unwrap_or_default(), ..program.rules() }
+    // The edition also decides which built-in script a name means.
+    let edition = Some(program.edition.or(newest).unwrap_or_default());
+    ProgramSpec { edition, ..program.clone() }.rules()
 }
 
 /// Returns what the members agree on about their groups.

@@ -90,12 +90,6 @@ impl Hold {
         hold.applies_after(since).then_some(hold)
     }
 
-    /// Returns the hold of dumps after the members have given up the one before this entry.
-    #[must_use]
-    pub fn after_failed_dump(entry: Index, cause: String) -> Self {
-        Self { since: entry.0, fault: Fault::of_program(FaultKind::NotStarting, cause), passes: 0 }
-    }
-
     /// Whether it concerns the checkpoint after the switch before this entry.
     #[must_use]
     pub fn applies_after(&self, since: Index) -> bool {

@@ -195,7 +195,7 @@ impl OwnProgram {
         self.stop().await;
         let served = self.served.clone();
         run_blocking(move || served.set_aside()).await?;
-        match self.launch().await {
+        match self.launch(history).await {
             Ok(address) => self.connect(address, instance),
             Err(cause) if self.has_layer2 => {
                 self.fail(cause, self.schedule.program_plan().ok(), RETRY_PERIOD)
@@ -216,7 +216,10 @@ impl OwnProgram {
         Ok(())
     }
 
-    async fn launch(&mut self) -> Result<InstanceAddress, StateLoss> {
+    async fn launch<D: Disk>(
+        &mut self,
+        history: &CallHistory<D>,
+    ) -> Result<InstanceAddress, StateLoss> {
         let mut plan = self.schedule.program_plan()?;
         if self.schedule.is_dump_due() {
             self.metrics.switch.extend(plan.dump_timeout());
@@ -229,9 +232,9 @@ impl OwnProgram {
         self.schedule.checks.on_start();
         self.process = Program::new(plan);
         let address = self.process.restart().await?;
-        if self.schedule.may_give_up_dump() {
+        if self.schedule.may_give_up_dump() && !self.schedule.has_reached_call(history) {
             // The raw files stay until a call, which a program without room would never get.
-            self.metrics.disk.check_before()?;
+            self.metrics.disk.check_before().or(Err(StateLoss::DiskFull))?;
         }
         self.metrics.dumps.publish_failure(None);
         Ok(address)
@@ -240,7 +243,7 @@ impl OwnProgram {
     /// Makes this replica vote for a plain checkpoint, if a start has failed at a checkpoint's dump.
     async fn note_failed_dump(&mut self, cause: &StateLoss) -> Result<(), StateLoss> {
         let has_failed = !cause.is_waiting_for_secret()
-            && matches!(cause, StateLoss::Program(_) | StateLoss::DiskFull | StateLoss::NoRoom(_));
+            && matches!(cause, StateLoss::Program(_) | StateLoss::DiskFull);
         let Some(entry) = self.schedule.start_point().map(|start| start.next) else {
             return Ok(());
         };

@@ -4,8 +4,8 @@ use quorate_system::locked;
 use quorate_types::Index;
 use std::sync::Mutex;
 
-/// Why a replica whose own dump has worked holds the next one.
-const OTHERS_FAILED: &str = "that has failed at other members, whose status has the cause";
+/// The cause at a replica whose own dump has worked.
+const OTHERS_FAILED: &str = "it has failed at other members, whose status says why";
 
 /// A checkpoint's dump from which the program has not started.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -33,7 +33,7 @@ impl DumpStatus {
         *locked(&self.failure) = failure;
     }
 
-    /// Returns a dump that the log has given up, once. It is published before the next start.
+    /// Returns a dump that the log has given up, once.
     pub fn take_given_up(&self) -> Option<FailedDump> {
         locked(&self.given_up).take()
     }

@@ -75,7 +75,7 @@ pub(crate) async fn vote_for_checkpoints(node: Node) {
         discarded: DiscardedRoutes::among(&node.config.file().instance.discard),
         plain_budget: Budget::new(Instant::now()),
         dump_budget: Budget::new(Instant::now()),
-        dump_pause: DumpPause::default(),
+        dump_pause: None,
         round: None,
     };
     loop {
@@ -92,19 +92,13 @@ struct Voter<'a> {
     discarded: DiscardedRoutes,
     plain_budget: Budget,
     dump_budget: Budget,
-    dump_pause: DumpPause,
+    dump_pause: Option<DumpPause>,
     round: Option<Round>,
 }
 
 impl Voter<'_> {
     async fn step(&mut self) {
         let start = self.instance.last_start();
-        // The next round reads this hold.
-        if let Some(dump) = self.instance.dumps.take_given_up() {
-            let hold = Hold::after_failed_dump(dump.entry, dump.cause);
-            self.store(Some(hold), CheckpointKind::Dump).await;
-            self.dump_pause.on_given_up(Instant::now());
-        }
         let mut round = match self.round.take() {
             Some(round) if round.start == start => round,
             previous => {
@@ -112,23 +106,24 @@ impl Voter<'_> {
                 if let Some(previous) = &previous {
                     round.follow(previous);
                 }
-                self.instance.votes.publish_hold(round.hold_reason());
+                self.instance.votes.publish_hold(self.hold_reason(&round));
                 round
             }
         };
+        self.follow_given_up_dumps(&round);
         let is_broken = self.instance.is_broken();
         let has_deadline = self.node.config.file().log.erase_after_days.is_some();
         let has_task = round.plain.interval > 0 && (round.needs_votes || has_deadline);
         if (has_task || is_broken || round.probe_at.is_some()) && self.read(&mut round.tail).await {
-            if round.has_committed_dump() {
-                self.dump_pause = DumpPause::default();
-            }
             let situation = Situation {
                 me: self.node.config.me(),
                 committee: self.node.config.committee(),
                 is_erasure_due: self.watch_deadline(&round),
                 may_retry_dump: self.dump_budget.may_retry(Instant::now()),
-                is_dump_paused: self.dump_pause.lasts_at(Instant::now()),
+                is_dump_paused: self
+                    .dump_pause
+                    .as_ref()
+                    .is_some_and(|it| it.lasts_at(Instant::now())),
                 now: Instant::now(),
             };
             let failed = self.instance.dumps.failure().map(|dump| dump.entry);
@@ -146,6 +141,26 @@ impl Voter<'_> {
             }
         }
         self.round = Some(round);
+    }
+
+    fn hold_reason(&self, round: &Round) -> Option<String> {
+        round.hold_reason().or_else(|| self.dump_pause.as_ref().map(DumpPause::reason))
+    }
+
+    /// Pauses dumps after one that the log has given up, until members can sign a later state.
+    fn follow_given_up_dumps(&mut self, round: &Round) {
+        let has_ended = |pause: &mut DumpPause| {
+            let offered = KeptStates::beside(&self.plan.home).offered();
+            offered.last().is_some_and(|state| state.next >= pause.entry)
+        };
+        if let Some(dump) = self.instance.dumps.take_given_up() {
+            let earlier = self.dump_pause.take();
+            self.dump_pause =
+                Some(DumpPause::after(earlier, dump.entry, dump.cause, Instant::now()));
+        } else if self.dump_pause.take_if(has_ended).is_none() {
+            return;
+        }
+        self.instance.votes.publish_hold(self.hold_reason(round));
     }
 
     async fn begin_round(&mut self) -> Round {
@@ -172,6 +187,7 @@ impl Voter<'_> {
         let round = Round {
             start,
             needs_votes,
+            gives_up_dumps: versions.rules_of(&version).is_some_and(|rules| rules.gives_up_dumps()),
             tail,
             plain,
             dump,
@@ -249,7 +265,7 @@ impl Voter<'_> {
         else {
             return false;
         };
-        let prospect = match round.hold_reason() {
+        let prospect = match self.hold_reason(round) {
             _ if !round.needs_votes => Prospect::NeedsOperators,
             Some(_) => Prospect::Held,
             None => Prospect::Voted,
@@ -333,7 +349,7 @@ impl Voter<'_> {
         if had_hold || track.hold.is_some() {
             self.store(track.hold.clone(), kind).await;
         }
-        self.instance.votes.publish_hold(round.hold_reason());
+        self.instance.votes.publish_hold(self.hold_reason(round));
     }
 
     /// Returns `None` if a switch or a deployment's rehearsal has made the verdict useless.

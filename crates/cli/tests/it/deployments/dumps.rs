@@ -5,7 +5,7 @@ use super::{
     checkpoints::hold_in,
     rehearsals::{SHOP, TEAS},
 };
-use crate::running::{gateway, pid, wait_for, wait_longer_for};
+use crate::running::{gateway, pid, wait_for};
 use rustix::process::{Signal, kill_process};
 use std::{cell::RefCell, fs, thread::sleep, time::Duration};
 
@@ -133,11 +133,11 @@ fn fail_a_checkpoints_dump(verb: &str, members: &str, stopped: Option<usize>) {
 
     wait_for("the cure", || order("cured"));
     let earlier = fixture.checkpoint(2);
-    // A hold ends only after two rehearsals, each of which may follow a rest.
-    wait_longer_for("a later dump", Duration::from_secs(300), || {
+    wait_for("a later dump", || {
         order("tea");
         (0..3).all(|replica| fixture.signed(replica) > earlier)
     });
+    wait_for("the hold to end", || fixture.status(0).as_ref().and_then(hold_in).is_none());
     let orders = fixture.get("/orders");
     assert!(answered.borrow().iter().all(|item| orders.contains(item)), "{orders}");
     let audit = "audit cluster/r2 --config=cluster/r2/quorate.toml --policy=cluster/policy.txt";

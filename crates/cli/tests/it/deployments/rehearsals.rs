@@ -141,7 +141,8 @@ for family, kind, address in [
 
 #[test]
 fn a_rehearsal_reaches_no_other_process_and_leaves_nothing_after_a_kill() {
-    let Some((fixture, _dev)) = Fixture::shop(&[]) else { return };
+    // From edition 5 on, the live instance is kept from the machine's network too.
+    let Some((fixture, _dev)) = Fixture::shop_in(Some(4), SHOP, &[]) else { return };
     let port = free_ports();
     let name = format!("quorate-test-{port}");
     // The sandbox opens the paths that a command line names.
@@ -178,4 +179,9 @@ fn a_rehearsal_reaches_no_other_process_and_leaves_nothing_after_a_kill() {
     fixture.wait_until_serving();
     fixture.deploy_with(&line, &["--discard", "/"]).exits(0);
     assert_eq!(reached()[..3], [true; 3]);
+
+    fixture.wait_until_serving();
+    while reached().contains(&true) {}
+    fixture.deploy_with(&line, &["--discard", "/", "--edition", "5"]).exits(0);
+    assert_eq!(reached(), [false, false, true, false]);
 }

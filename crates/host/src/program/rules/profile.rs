@@ -111,6 +111,12 @@ impl Profile {
         self.behaviour().has_own_network
     }
 
+    /// Whether it has dumps, and its members can give up one that fails at a checkpoint.
+    #[must_use]
+    pub fn gives_up_dumps(&self) -> bool {
+        self.dump.is_some() && self.behaviour().gives_up_dumps
+    }
+
     /// Returns the hash of the version's root.
     #[must_use]
     pub fn root_hash(&self) -> Option<Digest> {

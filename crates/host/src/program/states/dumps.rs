@@ -102,7 +102,7 @@ impl KeptStates {
         let rules = self.versions().rules_of(version).filter(|rules| rules.dump.is_some());
         match rules.zip(is_dump) {
             Some((_rules, true)) => DumpOrder::Make,
-            Some((rules, false)) if rules.behaviour().gives_up_dumps => DumpOrder::GiveUp,
+            Some((rules, false)) if rules.gives_up_dumps() => DumpOrder::GiveUp,
             _ => DumpOrder::None,
         }
     }

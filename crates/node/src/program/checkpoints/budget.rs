@@ -1,5 +1,6 @@
 //! Limits the time that a replica spends on rehearsing checkpoints.
 
+use quorate_types::Index;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -53,22 +54,33 @@ impl Budget {
     }
 }
 
-/// Delays the next dump after one that was given up. Each costs clients a pause, and its rehearsal
-/// may well have passed, so only a committed dump ends the doubling.
-#[derive(Default)]
+/// The time after dumps that the members have given up, until one is committed.
 pub(super) struct DumpPause {
+    /// The first entry after the last of them, and why it has failed.
+    pub(super) entry: Index,
+    cause: String,
     length: Duration,
-    end: Option<Instant>,
+    end: Instant,
 }
 
 impl DumpPause {
-    pub(super) fn on_given_up(&mut self, now: Instant) {
-        self.length = (self.length * 2).clamp(RETRY_MIN, RETRY_MAX);
-        self.end = Some(now + self.length);
+    /// Each such dump costs clients a pause, and its rehearsal has passed. So this one doubles.
+    pub(super) fn after(earlier: Option<Self>, entry: Index, cause: String, now: Instant) -> Self {
+        let length = earlier.map_or(RETRY_MIN, |earlier| RETRY_MAX.min(earlier.length * 2));
+        Self { entry, cause, length, end: now + length }
     }
 
     pub(super) fn lasts_at(&self, now: Instant) -> bool {
-        self.end.is_some_and(|end| now < end)
+        now < self.end
+    }
+
+    /// Says why the log is not pruned. It may end with a script's output.
+    pub(super) fn reason(&self) -> String {
+        format!(
+            "the last dump was given up. The service goes on with its files as they were, and the \
+             members try again by themselves. The cause: {}",
+            self.cause
+        )
     }
 }
 
@@ -100,12 +112,12 @@ mod tests {
     #[test]
     fn each_dump_that_is_given_up_doubles_the_pause() {
         let now = Instant::now();
-        let mut pause = DumpPause::default();
-        assert!(!pause.lasts_at(now));
+        let mut last = None;
         for seconds in [10, 20, 40] {
-            pause.on_given_up(now);
+            let pause = DumpPause::after(last, Index(9), String::new(), now);
             assert!(pause.lasts_at(now + SECOND * (seconds - 1)));
             assert!(!pause.lasts_at(now + SECOND * seconds));
+            last = Some(pause);
         }
     }
 

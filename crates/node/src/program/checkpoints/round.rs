@@ -20,6 +20,8 @@ pub(super) struct Round {
     /// What the instance has published about its start.
     pub(super) start: Option<(Index, Digest)>,
     pub(super) needs_votes: bool,
+    /// Whether the version has dumps, and an edition that can give one up.
+    pub(super) gives_up_dumps: bool,
     pub(super) tail: Tail,
     pub(super) plain: Track,
     /// `None` unless the version has dump scripts.
@@ -137,18 +139,12 @@ impl Round {
     ) -> Option<CheckpointVote> {
         let voters = |since: &Index| self.tail.voters(*since, committee);
         let backed = self.tail.wanted_by_others(committee);
-        let backed = backed.filter(|since| voters(since).for_plain.has_one_correct());
+        let is_backed = |since: &Index| voters(since).for_plain.has_one_correct();
+        let backed = backed.filter(|since| self.gives_up_dumps && is_backed(since));
         let since = failed.max(backed).filter(|since| *since >= self.tail.since)?;
         let vote = CheckpointVote { replica: me, since, kind: CheckpointKind::Plain };
         let is_open = !self.tail.has_call_since(since) && voters(&since).decision().is_none();
         (is_open && !self.tail.has_cast(vote)).then_some(vote)
-    }
-
-    /// Whether the round has begun with a dump, which a call has committed.
-    pub(super) fn has_committed_dump(&self) -> bool {
-        let since = self.tail.since;
-        self.dump.as_ref().is_some_and(|dump| dump.since == since)
-            && self.tail.has_call_since(since)
     }
 
     /// Returns the checkpoint that the replica should rehearse and vote for now.
@@ -218,6 +214,7 @@ mod tests {
         Round {
             start: None,
             needs_votes: true,
+            gives_up_dumps: true,
             tail: tail(entries),
             plain: track(SINCE, 10),
             dump: Some(track(Index(1), dump_interval)),
@@ -325,6 +322,8 @@ mod tests {
             let expected = CheckpointVote { replica: ReplicaId(0), since: Index(17), kind: Plain };
             assert_eq!(vote, is_cast.then_some(expected), "{entries}");
         }
+        let older = Round { gives_up_dumps: false, ..round("c d1@15 3@17 2@17", 10) };
+        assert_eq!(older.vote_to_give_up(situation(), None), None);
         let paused = Situation { is_dump_paused: true, may_retry_dump: true, ..situation() };
         assert_eq!(round("c c c c c", 20).next_vote(paused), Some(Plain));
     }
