@@ -226,10 +226,7 @@ fn a_program_can_reach_neither_keys_nor_operations_listeners() {
     }
     for operations in fixture.ready["operations"].as_array().unwrap() {
         let port = operations.as_str().unwrap().rsplit(':').next().unwrap();
-        // In a network of its own, nothing listens there.
-        let is_private = machine::offers(Mechanism::Namespaces);
-        let refusal = if is_private { "ConnectionRefusedError" } else { "PermissionError" };
-        assert_eq!(fixture.send(0, "GET", &format!("/connect/{port}")), refusal);
+        assert_eq!(fixture.send(0, "GET", &format!("/connect/{port}")), "PermissionError");
     }
 }
 
