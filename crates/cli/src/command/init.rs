@@ -117,8 +117,7 @@ impl Init {
         self.program.warn_without_files(console);
         self.program.warn_without_checkpoints(console);
         // The replicas may run on other machines, so this is no error.
-        let mechanisms = plan.program.map(|it| it.rules().mechanisms).unwrap_or_default();
-        for error in mechanisms.iter().filter_map(|it| it.check().err()) {
+        for error in plan.program.iter().flat_map(|spec| spec.rules().find_missing()) {
             console.warning(error.code(), &error.to_string());
         }
         if self.groups.is_given() {

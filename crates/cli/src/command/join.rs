@@ -129,8 +129,7 @@ impl Join {
             console.warning("erase-deadline-differs", &warning);
         }
         let rules = Profile::of_names(&config.file().instance.agree).unwrap_or_default();
-        let checks = rules.mechanisms.iter().map(|mechanism| mechanism.check_for(&rules));
-        for error in checks.chain([rules.check_own_network()]).filter_map(Result::err) {
+        for error in rules.find_missing() {
             console.warning(error.code(), &error.to_string());
         }
         let me = config.me();

@@ -29,9 +29,10 @@ pub enum ProgramError {
     },
     /// This machine cannot make its network.
     #[error(
-        "this machine cannot give the program a network of its own ({0}): allow network \
-         namespaces, as with `net` in a unit's RestrictNamespaces=, leave /proc/sys/net writable, \
-         and run `modprobe -a veth bridge` as root"
+        "this machine cannot give the program a network of its own ({0}): in a unit, allow `net` in \
+         RestrictNamespaces= and AF_NETLINK in RestrictAddressFamilies=; keep the sysctl \
+         user.max_net_namespaces above 0 and /proc/sys/net writable; and run `modprobe -a veth \
+         bridge` as root"
     )]
     NoNetwork(String),
     /// The process that holds its network has ended.

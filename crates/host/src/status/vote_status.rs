@@ -47,6 +47,7 @@ impl VoteStatus {
     pub fn problem(&self, audience: Audience) -> Option<Problem> {
         let hold = locked(&self.hold);
         let finding = hold.as_ref()?.lines().next()?.split(". ").next()?;
+        let finding = finding.trim_end_matches("; its last output:");
         let finding = if audience == Audience::Operators { finding } else { HELD_IN_PUBLIC };
         let reason = format!("a checkpoint is held back: {finding}");
         Some(Problem { code: CHECKPOINT_HELD.to_owned(), reason, fails_check: false })

@@ -75,6 +75,14 @@ impl Profile {
         self.check_mechanisms().and_then(|()| self.check_own_network())
     }
 
+    /// Returns an error for each mechanism that this machine lacks, or else one for the network.
+    #[must_use]
+    pub fn find_missing(&self) -> Vec<ProgramError> {
+        let missing =
+            Vec::from_iter(self.mechanisms.iter().flat_map(|it| it.check_for(self).err()));
+        if missing.is_empty() { Vec::from_iter(self.check_own_network().err()) } else { missing }
+    }
+
     /// Checks that this machine can make the version's network, if it has one of its own.
     pub fn check_own_network(&self) -> Result<(), ProgramError> {
         if !self.has_own_network() {

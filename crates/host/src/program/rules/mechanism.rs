@@ -129,8 +129,8 @@ impl Mechanism {
                  kernel.apparmor_restrict_unprivileged_userns is 1"
             }
             Self::Namespaces => {
-                "enable Landlock, and allow user, mount, PID and UTS namespaces and sethostname \
-                 in the kernel, container or unit"
+                "enable Landlock, allow user, mount, PID and UTS namespaces and sethostname in the \
+                 kernel, container or unit, and leave /proc unmasked, without ProtectKernelTunables="
             }
             Self::FixedAddresses => "allow the system call personality in the container or unit",
             Self::Offline => "use Linux 6.7 or later, with Landlock",
