@@ -410,9 +410,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The program tried to call another service, or looked up its name. With `namespaces` and \
          edition 5, that fails at once: switch the call off, add the server with --with, or move \
          the call to an outbox. `localhost` is then the calling image, so use the other's name. \
-         Otherwise every instance makes the call, and makes it again in each replay and audit. So a \
-         payment is repeated, and a response that has changed stops the replay. Raise the edition, \
-         or add `offline` to --agree. The warning stays until another version is deployed.";
+         Otherwise every instance makes the call, and makes it again in each replay and audit. So \
+         a payment is repeated, and a response that has changed stops the replay. Raise the \
+         edition, or add `offline` to --agree. The warning stays until another version is \
+         deployed.";
     "program-port-closed":
         "A further image has not opened all the TCP ports that it exposes, or only on its \
          loopback. Each start then waits until the instance has rested for 45 s. Name the ports \

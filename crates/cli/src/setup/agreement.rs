@@ -19,8 +19,8 @@ pub(crate) struct AgreementArguments {
     /// timers follow the log, which includes `settle` and `offline`.
     /// `java`: Java's generators and sets. `go`: Go's expiry checks and maps.
     /// `fixed-addresses`: memory addresses, which makes exploits easier. `offline`: no TCP
-    /// connections to other services, even without that network [default: trace,namespaces; `deploy` keeps the running
-    /// version's]
+    /// connections to other services, even without that network [default: trace,namespaces;
+    /// `deploy` keeps the running version's]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "program")]
     #[arg(ignore_case = true)]
     #[arg(value_parser = [

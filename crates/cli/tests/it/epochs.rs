@@ -348,7 +348,7 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     let curl =
         |line: &str| user.line(&format!("curl --policy {POLICY} -X POST {line}")).exits(0).stdout;
     let (session, stop) = (curl(&format!("{url}/login")), AtomicBool::new(false));
-    // Each start writes this file anew.
+    // Each start writes this file again.
     let started =
         || fs::metadata(user.path("cluster/r3/data/program/lock")).unwrap().modified().unwrap();
     let first_start = started();

@@ -286,8 +286,8 @@ pub struct InstancePlan {
 }
 
 impl Config {
-    /// Returns what the sandbox enforces for a version, or else for the first. Returns `None` if the
-    /// replica runs no program.
+    /// Returns what the sandbox enforces for a version, or else for the first. Returns `None` if
+    /// the replica runs no program.
     pub fn sandbox(&self, version: Option<Digest>) -> io::Result<Option<SandboxStatus>> {
         self.program().map(|plan| plan.sandbox_status(version)).transpose()
     }

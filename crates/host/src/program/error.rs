@@ -29,8 +29,8 @@ pub enum ProgramError {
     },
     /// This machine cannot make its network.
     #[error(
-        "this machine cannot give the program a network of its own ({0}): in a unit, allow `net` in \
-         RestrictNamespaces= and AF_NETLINK in RestrictAddressFamilies=; keep the sysctl \
+        "this machine cannot give the program a network of its own ({0}): in a unit, allow `net` \
+         in RestrictNamespaces= and AF_NETLINK in RestrictAddressFamilies=; keep the sysctl \
          user.max_net_namespaces above 0 and /proc/sys/net writable; and run `modprobe -a veth \
          bridge` as root"
     )]

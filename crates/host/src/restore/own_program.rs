@@ -240,7 +240,7 @@ impl OwnProgram {
         Ok(address)
     }
 
-    /// Makes this replica vote for a plain checkpoint, if a start has failed at a checkpoint's dump.
+    /// Makes this replica vote for a plain checkpoint, if a checkpoint's dump has failed.
     async fn note_failed_dump(&mut self, cause: &StateLoss) -> Result<(), StateLoss> {
         let has_failed = !cause.is_waiting_for_secret()
             && matches!(cause, StateLoss::Program(_) | StateLoss::DiskFull);

@@ -23,9 +23,9 @@ const FROM_EDITION_4: &str = "warning: from edition 4 on, only the first process
 const FROM_EDITION_5: &str = "warning: from edition 5 on, X-Forwarded-For names one distant \
     address for all clients. All members must be upgraded before a quorum accepts this, and an \
     edition cannot be lowered";
-const OWN_NETWORK: &str = "warning: from edition 5 on, `namespaces` includes a network that nothing \
-    leaves. Images reach each other by name, and no longer at localhost, so each server must \
-    listen on 0.0.0.0";
+const OWN_NETWORK: &str = "warning: from edition 5 on, `namespaces` includes a network that \
+    nothing leaves. Images reach each other by name, and no longer at localhost, so each server \
+    must listen on 0.0.0.0";
 const ENDED_CALL: &str =
     "warning: this call will fail, unless it goes to one of the program's images";
 const IMAGES_FROM_EDITION_4: &str = "warning: from edition 4 on, an image runs as its own user, \

@@ -99,7 +99,8 @@ fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on() {
 /// offer themselves to the kernel's killer. The member `stopped` does nothing meanwhile.
 fn fail_a_checkpoints_dump(verb: &str, members: &str, stopped: Option<usize>) {
     let fault = format!(
-        "if [ $1 = {verb} ] && [ $(cat /proc/self/oom_score_adj) != 1000 ] && ! grep -qs cured rows {{}} \
+        "if [ $1 = {verb} ] && [ $(cat /proc/self/oom_score_adj) != 1000 ] \
+         && ! grep -qs cured rows {{}} \
          && grep -q '/r[{members}]/data' /proc/self/mountinfo; then echo no luck; exit 1; fi"
     );
     let script = tempfile::NamedTempFile::new().unwrap();

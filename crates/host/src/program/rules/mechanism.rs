@@ -130,7 +130,8 @@ impl Mechanism {
             }
             Self::Namespaces => {
                 "enable Landlock, allow user, mount, PID and UTS namespaces and sethostname in the \
-                 kernel, container or unit, and leave /proc unmasked, without ProtectKernelTunables="
+                 kernel, container or unit, and leave /proc unmasked, without \
+                 ProtectKernelTunables="
             }
             Self::FixedAddresses => "allow the system call personality in the container or unit",
             Self::Offline => "use Linux 6.7 or later, with Landlock",

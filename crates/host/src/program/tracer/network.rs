@@ -287,8 +287,8 @@ impl Network {
         }
     }
 
-    /// Reads an address, if it can have a port that instances must not see. In a network of its own,
-    /// every peer is an image or the replica.
+    /// Reads an address, if it can have a port that instances must not see. In a network of its
+    /// own, every peer is an image or the replica.
     fn read_local(&self, thread: Thread, at: u64) -> Option<Address> {
         Address::read(thread, at).filter(|address| self.own.is_some() || address.is_local())
     }

@@ -130,7 +130,7 @@ impl Round {
         Some(CheckpointVote { replica: me, since, kind }).filter(|vote| !self.tail.has_cast(*vote))
     }
 
-    /// Returns the vote that gives up a dump: because it has `failed` here, or for a correct member.
+    /// Returns the vote that gives up a dump that has `failed` here, or at a correct member.
     /// Without a call since its switch, a restart can lose nothing, so no rehearsal is needed.
     pub(super) fn vote_to_give_up(
         &self,
