@@ -74,7 +74,8 @@ impl ImageArguments {
     /// those for further images.
     fn divide(&self, values: &[String]) -> (Vec<String>, Vec<String>) {
         let own_name = self.name_and_path().and_then(|(name, _path)| name);
-        let (mut own, mut further) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut further = Vec::new();
         for text in values {
             match split_name(text) {
                 (name, value) if name.is_empty() || Some(&name) == own_name.as_ref() => {

@@ -149,7 +149,7 @@ mod tests {
     fn a_family_follows_the_edition_and_a_numbered_script_stays() {
         let hash =
             |edition| BuiltInScript::of_family("postgres", edition).unwrap().hash().to_string();
-        let (first, second) = (hash(4), hash(5));
+        let [first, second] = [4, 5].map(hash);
         let dump = |script: &str| {
             let scripts = [(DumpRules::OWN.to_owned(), script.to_owned())].into();
             (!script.is_empty()).then_some(DumpRules { scripts, entries: None })
