@@ -266,10 +266,19 @@ fn survives(edition: u8, harmful: &[&str]) {
             fixture.user.run(&["curl", &url]).stdout == "tea"
         });
     }
-    fixture.wait_until_in_step();
-    // The replica's log shows how the program exited.
-    let log = fs::read_to_string(fixture.user.home.path().join("cluster/r0/replica.log")).unwrap();
-    assert!(log.contains("ended with exit status: 3"), "{log}");
+    // An instance that is still busy, or being restored, misses a crash. The others log its cause.
+    let shows_exit = |i: usize| {
+        let log = fs::read_to_string(fixture.user.path(&format!("cluster/r{i}/replica.log")));
+        log.unwrap().contains("ended with exit status: 3")
+    };
+    wait_for("a log that shows how the program exited", || {
+        fixture.wait_until_in_step();
+        let is_shown = (0..4).any(shows_exit);
+        if !is_shown {
+            fixture.send(0, "GET", "/crash");
+        }
+        is_shown
+    });
 }
 
 #[test]
