@@ -60,6 +60,9 @@ LOCAL_TABLES = {
     "innodb_index_stats",
     "transaction_registry",
     "gtid_slave_pos",
+    "table_stats",
+    "column_stats",
+    "index_stats",
     "general_log",
     "slow_log",
 }
@@ -546,6 +549,8 @@ insert into stays values (1, 'a', point(1, 2), '2020-01-01', '2020-02-01');
 create table zeros (id serial, small float, large double); insert zeros values (0, -1e-300, '-0');
 insert into piece values (2); insert into queue (search) values ('{SECRET}');
 delete from queue where search like 'private%';
+create table counted (word char(20)); insert into counted values ('{SECRET}'), ('a');
+analyze table counted persistent for all; delete from counted where word <> 'a';
 """
 
 TIME_ZONE = """
@@ -619,7 +624,7 @@ def a_save_that_would_lose_something_names_it(lab: Lab) -> None:
         "prepared transaction": "create table t (a text); xa start 'x';"
         f"insert into t values ('{SECRET}'); xa end 'x'; xa prepare 'x'",
         "distant": f"create table distant (a int) data directory '{outside}'",
-        "sys.mine": "create table sys.mine (a int)",
+        "sys.mine": "set global innodb_file_per_table = 0; create table sys.mine (a int)",
         "rows.txt is neither": f"select '{SECRET}' into outfile './rows.txt'",
     }
     for name, schema in hazards.items():
@@ -627,6 +632,24 @@ def a_save_that_would_lose_something_names_it(lab: Lab) -> None:
         require_named(database.try_script("save"), name)
         require((database.data / "shop/db.opt").exists(), f"{name} has deleted files")
         require(not (database.data / "quorate-dump").exists(), f"{name} has left a dump")
+
+
+def a_save_names_the_folders_that_it_cannot_see(lab: Lab) -> None:
+    database = lab.create("create database attic; create table attic.boxes (a int) engine MyISAM")
+    for option in ("--ignore-db-dirs=attic", "--ignore_db_dir=attic"):
+        database.options[1:] = [option]
+        require_named(database.try_script("save"), "attic/")
+        require((database.data / "attic/boxes.MYD").exists(), f"{option} has deleted files")
+
+    del database.options[1:]
+    database.write("my-files/rows.txt", SECRET)
+    (database.data / "my-files").chmod(0)
+    for tools in TOOLS:
+        database.tools = tools
+        require_named(database.try_script("save"), "my-files")
+    (database.data / "my-files").rename(database.data / "lost+found")
+    database.script("save")
+    (database.data / "lost+found").chmod(0o700)
 
 
 def a_load_that_differs_names_the_object(lab: Lab) -> None:
@@ -691,6 +714,7 @@ FIXED_CHECKS = [
     an_ordinary_database_dumps_with_its_settings,
     equal_rows_in_another_order_give_equal_bytes,
     a_save_that_would_lose_something_names_it,
+    a_save_names_the_folders_that_it_cannot_see,
     a_load_that_differs_names_the_object,
     a_dump_of_another_release_is_upgraded,
     a_note_leaves_the_first_script_alone,

@@ -108,9 +108,9 @@ copy (select setrole::regrole, datname, setconfig
   from pg_db_role_setting left join pg_database d on d.oid = setdatabase) to stdout;
 \echo #definitions
 copy (
-  select indexdef from pg_indexes where schemaname <> 'pg_catalog'
+  select indexdef from pg_indexes where schemaname <> 'pg_catalog' and indexname <> 'invalid'
   union all select conname || pg_get_constraintdef(oid) from pg_constraint
-    where oid >= 16384 and contype <> 'n'
+    where oid >= 16384 and contype <> 'n' and (contype <> 'f' or conparentid = 0)
   union all select pg_get_triggerdef(oid) from pg_trigger where not tgisinternal
   union all select pg_get_expr(adbin, adrelid) from pg_attrdef
   union all select policyname || qual from pg_policies
@@ -325,6 +325,48 @@ def check_damaged_dumps(create: Create) -> None:
         require_failure(database.try_verb("load"), named)
 
 
+def check_configuration_tables(create: Create) -> None:
+    """No test may add files to the server, so statements extend an installed extension."""
+    install = """
+        create table public.jobs (id serial, is_own bool);
+        insert into public.jobs values (0, false);
+        alter extension dict_int add table public.jobs;
+        alter extension dict_int add sequence public.jobs_id_seq;
+        update pg_extension set extcondition = '{where jobs.is_own, ""}',
+          extconfig = '{public.jobs, public.jobs_id_seq}'::regclass[] where extname = 'dict_int';
+    """
+    saved = create()
+    before = saved.fill(
+        f"create extension dict_int; {install} insert into jobs (is_own) values (true)"
+    )
+    saved.run("save")
+    creation = 'CREATE EXTENSION IF NOT EXISTS "dict_int" WITH SCHEMA "public";'
+    for old, new, named in [
+        ("\n1\tt\n", "\n", "table public.jobs"),
+        ("1, true);", "1, false);", "sequence public.jobs_id_seq"),
+        ("", "", None),
+    ]:
+        database = saved.copy()
+        path = database.data / "quorate-dump/all.sql"
+        path.write_text(path.read_text().replace(old, new).replace(creation, creation + install))
+        if named:
+            require_failure(database.try_verb("load"), named)
+        else:
+            database.run("load")
+            database.require_contents(before)
+
+
+def check_implicit_cast(create: Create) -> None:
+    database = create()
+    database.execute(
+        "create sequence tickets; create cast (bigint as text) with inout as implicit;"
+        "create extension dict_int; create table jobs (); alter extension dict_int add table jobs"
+    )
+    database.run("note")
+    database.execute("alter extension dict_int drop table jobs")
+    database.dump()
+
+
 def check_counter(create: Create) -> None:
     database = create()
     database.execute("create table events (position xid8 default pg_current_xact_id())")
@@ -513,6 +555,8 @@ def list_checks(seeds: range) -> Iterator[tuple[str, Callable[[Create], None]]]:
     for name, hazard in HAZARDS.items():
         yield f"{name} is held", partial(check_hazard, hazard=hazard)
     yield "a damaged dump does not load", check_damaged_dumps
+    yield "an extension's configuration is compared", check_configuration_tables
+    yield "an implicit cast to text dumps", check_implicit_cast
     yield "transaction ids keep growing", check_counter
     yield "the server gets the command's options", check_command
     yield "logs are deleted and unknown files are named", check_files

@@ -248,6 +248,36 @@ ORDINARY = {
         create function record_change() returns event_trigger language plpgsql security definer
           as $$ begin insert into public.audit values (tg_tag); end $$;
         create event trigger record_change on ddl_command_end execute function record_change();""",
+    "text search": """
+        create extension dict_int;
+        create text search dictionary stops (template = simple, stopwords = english, accept = off);
+        create text search dictionary other.intdict (template = intdict_template);
+        alter text search dictionary other.intdict (maxlen = 4, rejectlong = true);
+        create text search configuration search (copy = french);
+        alter text search configuration search alter mapping for int with other.intdict, stops;""",
+    "a materialised view under a policy": """
+        create table shifts as select 'owner'::name as worker;
+        alter table shifts enable row level security, force row level security, owner to owner;
+        create policy own on shifts using (worker = current_user);
+        create materialized view own_shifts as table shifts;
+        alter materialized view own_shifts owner to owner;
+        insert into shifts values ('clerk');
+        create function unguard() returns void language sql as '\nSET row_security = off;\n';""",
+    "calls": """
+        create extension if not exists citext; create extension intarray;
+        create function twice(int) returns int language sql immutable as 'select $1 * 2';
+        create domain small as int default twice(1) check (twice(value) < 99);
+        create table people (mail citext primary key, tags int[], size small default twice(2),
+          double int generated always as (twice(size)) stored) partition by hash (mail);
+        create table all_people partition of people for values with (modulus 1, remainder 0);
+        create index on people (twice(size));
+        create table letters (mail citext references people);
+        create view senders as select mail from people join letters using (mail)
+          where tags @> array[1] group by mail;
+        insert into people values ('A', '{1}'); insert into letters values ('a'), ('A');
+        \\set ON_ERROR_STOP off
+        create unique index concurrently invalid on letters (twice(length(mail)));
+        \\set ON_ERROR_STOP on""",
     "rights": """
         alter schema public owner to owner; revoke all on schema public from public;
         grant usage, create on schema public to clerk with grant option;
@@ -288,6 +318,44 @@ HAZARDS = {
     ),
     "a built-in object without a mapping": Hazard(
         "alter text search configuration german drop mapping for email;", "german"
+    ),
+    "a changed dictionary of an extension": Hazard(
+        """create extension if not exists dict_int;
+        alter text search dictionary intdict (maxlen = 5);""",
+        "intdict",
+    ),
+    "a view that would find another operator": Hazard(
+        """drop extension if exists intarray cascade;
+        create table posts (tags int[]); insert into posts values ('{1,null}');
+        create view tagged as select tags @> array[1] from posts; create extension intarray;""",
+        "public.tagged",
+    ),
+    "a view that would lose its operator": Hazard(
+        """create schema hidden; set search_path = hidden;
+        create function alike(text, text) returns bool language sql as 'select true';
+        create operator = (function = alike, leftarg = text, rightarg = text);
+        set search_path = hidden, pg_catalog;
+        create view public.same as select 'a'::text is distinct from 'A'::text;
+        reset search_path;""",
+        "public.same",
+    ),
+    "a row that names no function": Hazard(
+        f"""create table hooks (name text);
+        create materialized view hooked as select name::regproc from hooks;
+        insert into hooks values ('f{SECRET}');""",
+        "hooked",
+    ),
+    "a row that an unsupported feature quotes": Hazard(
+        f"""create table paths (name text);
+        create materialized view resolved as select name::regclass from paths;
+        insert into paths values ('d{SECRET}.b.c');""",
+        "resolved",
+    ),
+    "a row that names no file": Hazard(
+        f"""create table files (name text);
+        create materialized view opened as select pg_read_file(name) from files;
+        insert into files values ('{SECRET}');""",
+        "opened",
     ),
     "a check that old rows fail": Hazard(
         f"""create function cap() returns int language sql as 'select {SECRET}';

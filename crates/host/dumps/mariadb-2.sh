@@ -27,6 +27,8 @@ trap clean_up EXIT
 
 # These tables belong to one server's files. The new server fills them itself.
 LOCAL_TABLES='innodb_table_stats innodb_index_stats transaction_registry gtid_slave_pos'
+# These statistics can hold values of deleted rows.
+LOCAL_TABLES="$LOCAL_TABLES table_stats column_stats index_stats"
 
 # The session must not depend on the server's settings. It accepts each row that a table can
 # hold, even if a constraint would refuse that row today.
@@ -319,8 +321,6 @@ select concat('-- ', label, '\n', statement, ';') from (
     ', 16), 16, 10) as unsigned))',
     if(period = '', '', concat(', (select count(*) from ', name, ')')), ' from ', name, period)
   from quorate_rows
-  -- The first script may collect these statistics again.
-  where name not rlike '^`mysql`.`(table|column|index)_stats`$'
   union all
   select label, concat(reading, 'md5(', replace(bytes, field, real_default), '))); select ',
     quote(label), ', ''default'', @value')
@@ -434,16 +434,21 @@ verify() {
 
 # No dump has the database `sys`, which each release installs for itself.
 check_sys() {
-  for file in "$data"/sys/*.ibd "$data"/sys/*.MAD "$data"/sys/*.MYD; do
-    file=${file##*/}
-    case $file in
-      '*'.* | sys_config.*) ;;
-      *) fail "a dump would lose the table sys.${file%.*}; move it to another database" ;;
-    esac
+  for file in "$data"/sys/*.frm; do
+    case ${file##*/} in '*.frm' | sys_config.frm) continue ;; esac
+    grep -q '^TYPE=VIEW' "$file" ||
+      fail "a dump would lose the table sys.$(basename "$file" .frm); move it to another database"
   done
 }
 
 # --- Files
+
+# `find_in_state` skips what it cannot read, which would hide a file from `classify_files`.
+check_readable() {
+  (cd "$data" && find . -path ./lost+found -prune -o -size +0) >/dev/null 2>"$temporary/errors" ||
+    fail "the data folder is partly unreadable ($(head -n 1 "$temporary/errors"));" \
+      "move that folder, or let the server's user read it"
+}
 
 # Prints `remove FILE` for the server's data and logs, `rmdir FOLDER` for each database, and
 # `other FILE` for each further file of the data folder that is not a setting.
@@ -480,6 +485,7 @@ classify_files() {
       sub(/^--(loose-)?/, "", option)
       if (option ~ /^(innodb-(data-home-dir|log-group-home-dir|undo-directory)|aria-log-dir-path)$/)
         homes[path] = 1
+      if (option ~ /^ignore-db/) ignored[path] = 1
       if (option ~ /^(log-bin|relay-log)$/) binary_logs[without_ending(path)] = 1
       if (option ~ /^(log-bin|relay-log)-index$/) logs[without_ending(path) ".index"] = 1
       if (option == "log-basename") logs[path ".log"] = 1
@@ -503,7 +509,7 @@ classify_files() {
         sub(/.*\//, "", name)
         inner = index(file, data "/") == 1 ? substr(file, length(data) + 2) : ""
         if (inner ~ /^quorate-dump\//) continue
-        if (inner ~ /^[0-9A-Za-z_@]+\/[^\/]*$/ && is_table(file)) {
+        if (inner ~ /^[0-9A-Za-z_@]+\/[^\/]*$/ && is_table(file) && !(folder in ignored)) {
           print "remove " file
           if (!(folder in databases)) print "rmdir " folder
           databases[folder] = 1
@@ -554,6 +560,7 @@ dump_definitions() {
 
 save() {
   find_data mysql/proc.frm
+  check_readable
   for file in "$data"/*/*.isl; do
     [ ! -e "$file" ] || fail "${file#"$data/"} names a DATA DIRECTORY; create its table without one"
   done

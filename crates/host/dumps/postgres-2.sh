@@ -1,12 +1,9 @@
 #!/bin/sh
 # Dumps and loads a stopped PostgreSQL. Versions name this text by its hash, so it never changes.
 #
-#   save     replaces the database's files with a dump, and a fingerprint of the data
-#   load     undoes that, and fails unless the database has that fingerprint again
-#   note     writes the fingerprint to a file, before the first script saves
-#   compare  checks and deletes that file, after the first script has loaded
-#
-# A failure prints one line, which names the object and the remedy, and never a value.
+# `save` stores a fingerprint of the data, and `load` fails unless it gets the same one.
+# `note` and `compare` do that around the first script.
+# A failure names the object and the remedy, and never a value.
 set -eu
 
 fail() { printf 'postgres dump: %s\n' "$*" >&2; exit 1; }
@@ -42,7 +39,7 @@ AND (setdatabase = 0 OR datname = pg_catalog.current_database()))), false);"
 server=
 unfinished=
 clean_up() {
-  if [ -n "$server" ]; then kill -INT "$server" 2>/dev/null || :; fi
+  [ -z "$server" ] || kill -INT "$server" 2>/dev/null || :
   wait
   cd /
   rm -rf "$temporary" ${unfinished:+"$unfinished"}
@@ -54,13 +51,13 @@ trap clean_up EXIT
 trap 'exit 1' HUP INT TERM
 cd "$temporary"
 unset PGHOSTADDR PGSERVICE PGPASSWORD PGSSLMODE PGTZ PGDATESTYLE PGCLIENTENCODING
-export LC_ALL=C PGHOST="$temporary" PGPORT=5432 PGDATABASE=template1
+export LC_ALL=C PGHOST="$temporary" PGPORT=5432 PGDATABASE=template1 PGUSER
 
 # Finding the database
 
 find_in_state() {
   printf '%s\n' "$QUORATE_STATE_FOLDERS" | while IFS= read -r folder; do
-    if [ -n "$folder" ]; then find "$folder" -maxdepth 6 -path "*/$1" 2>/dev/null || :; fi
+    [ -z "$folder" ] || find "$folder" -maxdepth 6 -path "*/$1" 2>/dev/null || :
   done
 }
 
@@ -129,8 +126,7 @@ add_option() {
   options="$options$rest'"
 }
 
-# Takes the server's mode, which may be empty, and further arguments. Later settings win. No
-# background worker runs, because it could write during the dump.
+# Takes a mode or '', and further arguments. Later settings win. Background workers could write.
 become_server() {
   mode=$1
   shift
@@ -150,20 +146,12 @@ fail_to_start() {
   fail "the server does not start: ${cause:-$(head -n 1 log)}; check its settings and its image"
 }
 
-is_ready() {
-  [ -e "$data/postmaster.pid" ] || return 1
-  while read -r line; do
-    if [ "$line" = ready ]; then return 0; fi
-  done <"$data/postmaster.pid"
-  return 1
-}
-
 start() {
   echo 'local all all trust' >hba
   : >ident
   become_server '' "$@" </dev/null >log 2>&1 &
   server=$!
-  until is_ready 2>/dev/null; do
+  until grep -q -s -x 'ready *' "$data/postmaster.pid"; do
     kill -0 "$server" 2>/dev/null || fail_to_start
     sleep 0.05
   done
@@ -193,7 +181,6 @@ open_database() {
     become_server --single template1 2>log |
     sed -n 's/.*1: first_user = "\(.*\)".(typeid.*/\1/p')
   [ -n "$PGUSER" ] || fail_to_start
-  export PGUSER
   start
 }
 
@@ -207,7 +194,7 @@ last_error() {
   error=$(sed -n -E 's/^(psql:[^ ]* )?(ERROR|FATAL|error): +//p' errors | head -n 1)
   if grep -q '^LOCATION: *exec_stmt_raise' errors; then error=${error%%:*}; fi
   case $error in
-    0A???:* | 23???:* | 42883:* | 42P17:* | 5[348]???:*) printf '%s\n' "${error#*: }" ;;
+    23???:* | 42883:\ function\ [!\"]* | 42P17:* | 53???:*) printf '%s\n' "${error#*: }" ;;
     connection* | could\ not\ connect*) printf '%s\n' "${error##*:  }" ;;
     *) echo "error ${error%%:*}" ;;
   esac
@@ -218,7 +205,7 @@ list_databases() {
     order by datname' >databases
 }
 
-# Runs a function in each database of the file `databases`, and gives it the database's number.
+# Runs a function in each listed database, with that database's number.
 in_each_database() {
   number=0
   while IFS= read -r PGDATABASE; do
@@ -230,9 +217,8 @@ in_each_database() {
 
 # The fingerprint
 
-# Each line of a fingerprint has an aspect, an object and a hash. It leaves out the numbers of
-# catalogue rows, what an extension creates, and the rows of materialised views, because loading
-# computes those again. Names are not quoted, because the keywords change with the release.
+# Each line has an aspect, an object and a hash. It omits what loading computes again: catalogue
+# ids, extensions' objects and materialised rows. Names are unquoted, because keywords change.
 write_fingerprint_query() {
   printf '%s\n' "reset search_path; ${SET_PATH%;} \\gset" >fingerprint.sql
   cat >>fingerprint.sql <<'END'
@@ -243,18 +229,19 @@ set max_parallel_workers_per_gather = 0;
 
 with relations as (
   select c.oid, relkind, nspname, relname,
+    (select extcondition[array_position(extconfig, c.oid)] from pg_extension
+      where c.oid = any (extconfig)) as dumped,
     translate(format('%s.%s in the database %s', nspname, relname, current_database()),
       E'\t\n\r', '???') collate "C" as name,
     c.oid in (select objid from pg_depend where classid = c.tableoid and deptype = 'e') as is_member
   from pg_class c join pg_namespace n on n.oid = relnamespace
   where c.oid >= 16384 and relkind in ('r', 'S') and relpersistence <> 't'
-    and c.oid not in (select unnest(extconfig) from pg_extension)
 )
 select case
-  when relkind = 'S' then format('select %L || last_value || is_called from %I.%I',
+  when relkind = 'S' then format('select %L || last_value::text || is_called from %I.%I',
     E'value\tthe sequence ' || name || E'\t', nspname, relname)
-  when is_member then format('select %L || count(*) from only %I.%I',
-    E'count\tthe table ' || name || E'\t', nspname, relname)
+  when is_member then format('select %L || count(*)::text from only %I.%I %s',
+    E'count\tthe table ' || name || E'\t', nspname, relname, dumped)
   else format('select %L || concat_ws('' '', count(*),
       sum(hashtextextended(row(%s)::text collate "C", 0))) from only %I.%I t',
     E'rows\tthe table ' || name || E'\t',
@@ -262,7 +249,8 @@ select case
       where attrelid = relations.oid and attnum > 0 and not attisdropped),
     nspname, relname)
   end
-from relations where not (relkind = 'S' and is_member) order by name, nspname \gexec
+from relations where relkind = 'r' or not is_member or dumped is not null
+order by name, nspname \gexec
 
 with members as (
   select classid, objid from pg_depend
@@ -315,9 +303,19 @@ with members as (
   union all select 'built-in', 'text search configuration ' || cfgname, array(
       select row(maptokentype, dictname) from pg_ts_config_map join pg_ts_dict d on d.oid = mapdict
       where mapcfg = c.oid order by maptokentype, mapseqno)::text
-    from pg_ts_config c where oid < 16384
-  union all select 'built-in', 'text search dictionary ' || dictname, dictinitoption
-    from pg_ts_dict where oid < 16384
+    from pg_ts_config c
+  union all select 'built-in', 'text search dictionary ' || dictname, dictinitoption from pg_ts_dict
+  -- Under another search path, a definition can find another overload.
+  union all select 'calls', array_to_string(array_remove(object_names, '_RETURN'), '.'),
+      count(distinct refobjid)::text
+    from pg_depend, pg_identify_object_as_address(classid, objid, objsubid)
+    where refclassid in ('pg_proc'::regclass, 'pg_operator'::regclass) and refobjid >= 16384
+      and type !~ 'access method' and object_names[1] !~ '^pg_temp' and (classid, objid) not in (
+        table members union select classid, objid from pg_depend
+          where deptype in ('a', 'i') and (refclassid, refobjid) in (table members)
+        union select tableoid, oid from pg_constraint where contype = 'f'
+        union select 'pg_class'::regclass, indexrelid from pg_index where not indisvalid)
+    group by 2
 ), shared_facts (aspect, name, detail) as (
   select 'rights', 'the role ' || rolname, row(rolsuper, rolinherit, rolcreaterole, rolcreatedb,
       rolcanlogin, rolreplication, rolbypassrls, rolconnlimit, rolpassword, rolvaliduntil, array(
@@ -341,7 +339,7 @@ END
 
 take_fingerprint() { ask -f fingerprint.sql; }
 
-# Fails with the remedy for a line of a fingerprint. The second argument replaces that remedy.
+# Takes a line of a fingerprint, and optionally a remedy.
 fail_on() {
   object=${1#*"$TAB"}
   object=${object%%"$TAB"*}
@@ -361,18 +359,21 @@ refuse_changed_built_ins() {
   if line=$(grep -m 1 "^changed$TAB" "$1"); then fail_on "$line"; fi
 }
 
-# Fails unless the file `fingerprint` has each line of this file. A new release may add lines.
+first_missing() {
+  awk "FILENAME == ARGV[1] { found[\$0]; next } /^$3/ && !(\$0 in found) { print; exit }" "$1" "$2"
+}
+
+# Compares this file with `fingerprint`, where a new release may add lines, but no calls.
 check_fingerprint() {
-  line=$(awk 'FILENAME == "fingerprint" { found[$0]; next } !($0 in found) { print; exit }' \
-    fingerprint - <"$1")
+  line=$(first_missing fingerprint "$1" ''; first_missing "$1" fingerprint calls)
   [ -z "$line" ] || fail_on "$line" "${2:-}"
 }
 
 # Saving
 
-# Prints the statements that restore what pg_dumpall leaves out: the schema `public` as far as it
-# has its release's defaults, and the owners of extensions, for which SQL has no command.
-write_finish_query() {
+# Prints the fingerprint, and writes statements for what pg_dumpall omits: the default rights of
+# the schema `public`, and the owners of extensions.
+survey_database() {
   cat >finish.sql <<'END'
 set search_path = pg_catalog; set quote_all_identifiers = on;
 select 'SET search_path = pg_catalog;';
@@ -397,17 +398,15 @@ INSERT INTO pg_shdepend SELECT d.oid, e.tableoid, e.oid, 0, ''pg_authid''::regcl
   FROM pg_extension e, pg_database d WHERE extname = %2$L AND datname = current_database();',
   extowner::regrole, extname) from pg_extension where extowner >= 16384 order by extname;
 END
+  ask -f fingerprint.sql -c "\\o finish-$1.sql" -f finish.sql
 }
 
-survey_database() { ask -f fingerprint.sql -c "\\o finish-$1.sql" -f finish.sql; }
-
-# Sorts each table's rows, by a leading number first. Drops the guard that an older psql does not
-# know, the statements that would replace the first user, and the grantors of roles that only
-# releases before 16 accept.
+# Sorts each table's rows, by a leading number first. Drops what another release would refuse, and
+# the statements that would replace the first user.
 #
 # mawk needs quadratic time for a long line, so it gets pieces, and an empty one after each line.
-# Each line gets a key of 7 bytes, which only the rows of one table share. So one `sort` serves many
-# tables. A pipeline hides exit codes, so a step that fails prints FAILED.
+# Only the rows of one table share a key of 7 bytes, so one `sort` serves many tables.
+# A pipeline hides exit codes, so a step that fails prints FAILED.
 canonical() {
   { sed G || echo FAILED >&2; } | { fold -b -w 4096 || echo FAILED >&2; } |
     ROLE=$role SET_PATH=$SET_PATH awk -v release="$release" '
@@ -448,7 +447,10 @@ canonical() {
     }
     follows_settings && line ~ /^SELECT pg_catalog.set_config\(.search_path., .., false\);$/ {
       line = ENVIRON["SET_PATH"]
+      state = "settings"
     }
+    # Policies never bind the superuser, but a materialised view is refreshed as its owner.
+    state == "settings" && line ~ /^SET row_security / { sub(/off/, "on", line); state = "" }
     { follows_settings = (line ~ /^SET standard_conforming_strings = /) }
     state == "header" && line !~ /^(--.*)?$/ { state = ((line ~ /^COPY /) ? "copy" : "") }
     line ~ /^-- Data for Name: .*; Type: TABLE DATA; / { state = "header" }
@@ -468,23 +470,8 @@ dump_databases() {
   esac
 }
 
-# Reads what `load` needs for an empty database, and what the server says about its logs.
+# Reads what `load` needs for an empty database, and where the logs are.
 read_cluster() {
-  write_cluster_query
-  ask -v unit=$COUNTER_UNIT -f cluster.sql >facts
-  {
-    IFS= read -r loss
-    IFS= read -r cluster
-    IFS= read -r counter
-    IFS= read -r role
-    IFS= read -r log_folder
-    IFS= read -r log_pattern
-  } <facts
-  [ -z "$loss" ] || fail "a dump would lose $loss"
-  case $log_folder in /*) ;; *) log_folder=$data/$log_folder ;; esac
-}
-
-write_cluster_query() {
   cat >cluster.sql <<'END'
 set search_path = pg_catalog;
 select translate(min(loss), E'\n', '?') from (
@@ -509,6 +496,17 @@ select regexp_replace(regexp_replace(regexp_replace(replace(replace(
   current_setting('log_filename'), '%Y', '%y%y'), '%F', '%y%y-%m-%d'),
   '%[ydmHMSUVW]', '[0-9][0-9]', 'g'), '%[ab]', '[A-Z][a-z][a-z]', 'g'), '%.', '*', 'g');
 END
+  ask -v unit=$COUNTER_UNIT -f cluster.sql >facts
+  {
+    IFS= read -r loss
+    IFS= read -r cluster
+    IFS= read -r counter
+    IFS= read -r role
+    IFS= read -r log_folder
+    IFS= read -r log_pattern
+  } <facts
+  [ -z "$loss" ] || fail "a dump would lose $loss"
+  case $log_folder in /*) ;; *) log_folder=$data/$log_folder ;; esac
 }
 
 is_setting() {
@@ -567,8 +565,6 @@ save() {
   # The server deletes this file when it starts.
   cp "$data/current_logfiles" . 2>/dev/null || : >current_logfiles
   open_database
-  write_fingerprint_query
-  write_finish_query
   read_cluster
   list_databases
   list_leftovers
@@ -644,8 +640,8 @@ create_database() {
 
 # Names the object by the dump's last heading before the statement that has failed.
 fail_to_load() {
-  number=$(sed -n -E 's/^psql:dump.all.sql:([0-9]+): (ERROR|FATAL|error):.*/\1/p' errors | head -n 1)
-  head -n "${number:-0}" "$dump/all.sql" |
+  line=$(sed -n -E 's/^psql:dump.all.sql:([0-9]+): (ERROR|FATAL|error):.*/\1/p' errors | head -n 1)
+  head -n "${line:-0}" "$dump/all.sql" |
     grep -a -E '^-- (Database ".*" dump$|(Data for )?Name: .*; Type: .*; Schema: )' >headings || :
   database=$(sed -n 's/^-- Database "\(.*\)" dump$/ in the database \1/p' headings | tail -n 1)
   object=$(sed -n -E '$s/.*Name: (.*); Type: (.*); Schema: ([^;]*);.*/\2 \3.\1/p' headings)
@@ -669,7 +665,6 @@ finish_database() { ask -f "dump/finish-$1.sql" -f fingerprint.sql -c 'vacuum an
 verify() {
   cp "$dump/databases" .
   grep -q -x postgres databases || ask -c 'drop database postgres'
-  write_fingerprint_query
   in_each_database finish_database >fingerprint
   check_fingerprint "$dump/fingerprint"
 }
@@ -701,7 +696,6 @@ load() {
   find_programs '*'
   [ ! -e "$data/PG_VERSION" ] || fail "$data has a database and a dump; remove one"
   IFS= read -r PGUSER <"$dump/user"
-  export PGUSER
   create_database
   find_options
   start -c wal_level=minimal -c max_wal_senders=0 -c min_wal_size=32MB -c max_wal_size=64MB
@@ -718,7 +712,6 @@ note() {
   find_database
   open_database
   list_databases
-  write_fingerprint_query
   in_each_database take_fingerprint >fingerprint
   refuse_changed_built_ins fingerprint
   stop
@@ -726,7 +719,7 @@ note() {
 }
 
 # The first script always rewinds the transaction counter.
-write_ids_query() {
+compare_database() {
   cat >ids.sql <<'END'
 \o ids
 with recursive types (id) as (
@@ -748,9 +741,6 @@ select translate(pg_describe_object(classid, objid, objsubid), E'\n', '?') colla
 where (classid, objid) not in (select classid, objid from pg_depend where deptype = 'e')
 order by 1 limit 1;
 END
-}
-
-compare_database() {
   ask -f fingerprint.sql -f ids.sql
   if IFS= read -r object <ids; then
     fail "a dump would rewind the transaction ids of $object in the database $PGDATABASE; $REMEDY"
@@ -763,20 +753,18 @@ compare() {
   find_data quorate-note
   note=$data/quorate-note
   IFS= read -r PGUSER <"$note"
-  export PGUSER
   sed 1d "$note" >noted
   find_database
   find_options
   start
   list_databases
-  write_fingerprint_query
-  write_ids_query
   in_each_database compare_database >fingerprint
   check_fingerprint noted "$REMEDY"
   stop
   rm "$note"
 }
 
+write_fingerprint_query
 case ${1:-} in
   save | load | note | compare) "$1" ;;
   *) fail "expected save, load, note or compare" ;;
