@@ -24,6 +24,9 @@ use std::{
     sync::Arc,
 };
 
+/// How far a replica goes after one timeout, to reach another that is ahead.
+const VIEWS_PER_TIMEOUT_MAX: u64 = 4;
+
 /// The bound on stored counter moves. The view timeout doubles, so a replica never leaves this many
 /// views in a row.
 const MOVES_MAX: u64 = 1 << 20;
@@ -172,6 +175,21 @@ impl Views {
         }
     }
 
+    /// Leaves a view whose primary has not started it in time. If a view needs all replicas, one
+    /// that is ahead blocks all views below its own. A Byzantine one can announce any view, so the
+    /// step is bounded.
+    pub(super) fn leave_after_timeout<C: Command>(&mut self, state: &mut State<C>) {
+        let view = state.view();
+        let mut to = view.next();
+        let complete = self.view_changes.exactly(view).filter(|it| it.is_complete);
+        if !tally(state.config.committee, complete.map(|it| it.message.signer)).is_quorum() {
+            let announced = self.view_changes.from(view).map(|(_, it)| it.message.view);
+            let farthest = View(view.0.saturating_add(VIEWS_PER_TIMEOUT_MAX));
+            to = announced.max().unwrap_or(to).clamp(to, farthest);
+        }
+        self.leave(state, to);
+    }
+
     /// Sends the view-change message, now that the counter has certified its move to `to`.
     pub(super) fn on_moved<C: Command>(
         &mut self,
@@ -311,7 +329,8 @@ impl Views {
     ///
     /// Complete messages of a quorum are enough. But the replica of a restarted counter can vote
     /// only after all replicas have sent a message, so the primary waits a while for them. It does
-    /// not wait twice in a row, because a Byzantine replica may ask for that and then stop.
+    /// not wait twice in a row, because a Byzantine replica may ask for that and then stop. Its own
+    /// distance does not prolong the wait, or a backup with a shorter timeout would leave first.
     pub(super) fn try_new_view<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
         if !state.is_next_primary() || self.checked_new_view.is_some() {
             return None;
@@ -329,7 +348,7 @@ impl Views {
         // The primary does not wait for missing payloads, because their sender may withhold them.
         let waits_for_all = all.len() > rules.complete_among(&all).len()
             && !self.tried_new_keys
-            && !state.progress.has_waited_part(state.now, 2);
+            && !state.progress.has_waited_part_of_closest(state.now, 2);
         let has_quorum = tally(committee, complete.iter().map(|it| it.signer)).is_quorum();
         let view_changes = if checked.len() == committee.n() && !(self.tried_new_keys && has_quorum)
         {

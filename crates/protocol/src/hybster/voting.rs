@@ -290,6 +290,11 @@ impl Voting for CounterVoting {
         None
     }
 
+    fn on_view_timeout<C: Command>(&mut self, state: &mut State<C>) -> Option<Step> {
+        self.views.leave_after_timeout(state);
+        None
+    }
+
     fn awaits_new_view(&self, config: &OrderingConfig, view: View) -> bool {
         self.views.awaits_new_view(config.committee, view)
     }

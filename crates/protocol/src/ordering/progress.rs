@@ -57,6 +57,12 @@ impl Progress {
         self.waited(now).unwrap_or_default().saturating_mul(parts) >= self.timeout()
     }
 
+    /// Like [`Self::has_waited_part`], for the timeout of a replica that is close to all others.
+    pub(crate) fn has_waited_part_of_closest(&self, now: Time, parts: u32) -> bool {
+        let waited = self.waited(now).unwrap_or_default();
+        waited.saturating_mul(parts) >= self.timeout.without_distance()
+    }
+
     pub(super) fn skips(&self) -> usize {
         self.timeout.skips
     }

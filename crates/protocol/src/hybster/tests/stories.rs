@@ -19,7 +19,11 @@ fn at(view: u64, slot: u64) -> CounterValue {
 
 impl Fixture {
     pub(super) fn new() -> Self {
-        let cluster = Counters::new(3);
+        Self::of(3)
+    }
+
+    pub(super) fn of(replicas: u16) -> Self {
+        let cluster = Counters::new(replicas);
         let committee = cluster.committee;
         let noop = digest_of::<TestCommand>(None);
         let rules = HistoryRules { instance: 0, committee, window: 8, noop, first: None };
@@ -35,7 +39,7 @@ impl Fixture {
         };
         let base = Arc::new(Self::established(&cluster, summary));
         let fixture = Self { cluster, rules, base };
-        for replica in 0..3 {
+        for replica in 0..replicas {
             fixture.moved(replica, 3, 0);
         }
         fixture

@@ -3,7 +3,7 @@
 use super::{stories::Fixture, *};
 use crate::{Effect, Input, Outbox, Protocol as _, Stable, Verdict, ordering::Timer};
 use quorate_types::Time;
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 /// r2, which has entered view 3.
 struct Harness {
@@ -20,7 +20,10 @@ const BAD: u64 = 13;
 
 impl Harness {
     fn new() -> Self {
-        let fixture = Fixture::new();
+        Self::with(Fixture::new())
+    }
+
+    fn with(fixture: Fixture) -> Self {
         let records = vec![Record::Established(Arc::clone(&fixture.base))];
         let mut harness = Self {
             engine: fixture.cluster.hybster(ME),
@@ -77,6 +80,13 @@ impl Harness {
             vote,
             command: Some(Arc::new(TestCommand(2))),
         }));
+    }
+
+    /// Receives another replica's view-change message, which is incomplete without a move.
+    fn receive_view_change(&mut self, replica: u16, view: u64, is_complete: bool) {
+        let moves = Vec::from_iter(is_complete.then(|| self.fixture.moved(replica, view, 0)));
+        let message = self.fixture.view_change(replica, view, moves, Vec::new());
+        self.receive(Body::HybsterViewChange(message));
     }
 
     /// The view of the last view-change message, and whether that message was complete.
@@ -165,7 +175,7 @@ fn a_replica_that_left_a_view_still_proves_that_it_was_established() {
         let mut status = harness.engine.status(false);
         status.view = view;
         harness.receive(Body::Status(status.clone()));
-        harness.now = Time(0).plus(std::time::Duration::from_secs(2));
+        harness.now = Time(0).plus(Duration::from_secs(2));
         harness.receive(Body::Status(status));
         assert!(harness.sent.contains(&Body::Established(Arc::clone(&harness.fixture.base))));
     }
@@ -254,4 +264,35 @@ fn a_lagging_primary_that_fetches_many_payloads_keeps_only_the_highest_slots() {
     assert!(kept.eq((109..=132).chain(201..=232)), "seven of the eight windows are kept");
     assert!(!harness.engine.queue_usage().iter().any(|usage| usage.is_over()));
     harness.engine.check_invariants();
+}
+
+#[test]
+fn a_distant_primary_waits_for_all_no_longer_than_its_closest_backup_does() {
+    let mut harness = Harness::with(Fixture::of(5));
+    harness.handle(Input::RoundTrip(Duration::from_secs(9)));
+    harness.handle(Input::Change { to: View(7) });
+    // r3 has a new counter, and r4 is down.
+    for (replica, is_complete) in [(3, false), (0, true), (1, true)] {
+        harness.receive_view_change(replica, 7, is_complete);
+    }
+    let mut has_started_after = |ms| {
+        harness.now = Time(0).plus(Duration::from_millis(ms));
+        harness.handle(Input::Timer(Timer::Status));
+        harness.sent.iter().any(|body| matches!(body, Body::HybsterNewView(_)))
+    };
+    assert!(!has_started_after(400));
+    assert!(has_started_after(600));
+}
+
+#[test]
+fn a_timeout_leads_towards_a_replica_that_is_ahead_if_a_view_needs_all() {
+    for (announced, is_complete, expected) in [(7, false, 7), (900, false, 8), (7, true, 5)] {
+        let mut harness = Harness::new();
+        harness.handle(Input::Change { to: View(4) });
+        harness.receive_view_change(1, 4, is_complete);
+        harness.receive_view_change(0, announced, true);
+        harness.now = Time(0).plus(Duration::from_secs(60));
+        harness.handle(Input::Timer(Timer::Progress));
+        assert_eq!(harness.last_view_change(), Some((expected, true)), "r0 is in view {announced}");
+    }
 }
