@@ -77,6 +77,9 @@ const TRACED_DATABASES: &[(&str, &str)] = embedded! { "python/quorate_agreed/dat
 const TIMED_CLOCKS: &[(&str, &str)] =
     embedded! { "python/quorate_agreed/clock_timed.py" "node/clock_timed.cjs" };
 
+/// Likewise, from edition 5 on.
+const PRIVATE_TIMERS: &[(&str, &str)] = embedded! { "node/timers_private.cjs" };
+
 /// The values that all instances of the service have in common.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AgreedValues {
@@ -146,16 +149,23 @@ impl PreparedCommand {
 
 /// Leaves SQLite's clock in Python to the tracer, which makes each new connection cheaper.
 pub(super) fn use_traced_databases(folder: &Path) -> io::Result<()> {
-    TRACED_DATABASES
-        .iter()
-        .try_for_each(|(path, text)| fs::write(folder.join(path.replace("_traced", "")), text))
+    replace_modules(folder, TRACED_DATABASES, "_traced")
 }
 
 /// Leaves the clocks to the tracer, in a folder that has the modules.
 pub(super) fn use_timed_clocks(folder: &Path) -> io::Result<()> {
-    TIMED_CLOCKS
+    replace_modules(folder, TIMED_CLOCKS, "_timed")
+}
+
+/// Keeps the time of Node's timers from the code that does not wait for them.
+pub(super) fn use_private_timers(folder: &Path) -> io::Result<()> {
+    replace_modules(folder, PRIVATE_TIMERS, "_private")
+}
+
+fn replace_modules(folder: &Path, modules: &[(&str, &str)], suffix: &str) -> io::Result<()> {
+    modules
         .iter()
-        .try_for_each(|(path, text)| fs::write(folder.join(path.replace("_timed", "")), text))
+        .try_for_each(|(path, text)| fs::write(folder.join(path.replace(suffix, "")), text))
 }
 
 /// Stops or resumes the counting of starts in a folder. A script that an unordered read starts must
@@ -398,7 +408,7 @@ mod tests {
             }
         }
         found.sort();
-        let all = MODULES.iter().chain(TRACED_DATABASES).chain(TIMED_CLOCKS);
+        let all = MODULES.iter().chain(TRACED_DATABASES).chain(TIMED_CLOCKS).chain(PRIVATE_TIMERS);
         let mut embedded: Vec<_> = all.map(|(path, _)| PathBuf::from(path)).collect();
         embedded.sort();
         assert_eq!(found, embedded);

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import crypto, { createHash } from "node:crypto";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, request } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -188,4 +188,75 @@ test("promises keep their streams without a WeakMap, even frozen ones", () => {
   const [[sets, drawn], [, ofFrozen]] = [run(""), run("Object.freeze")];
   assert.ok(sets < 10, `${sets} entries`);
   assert.equal(ofFrozen, drawn);
+});
+
+/** Runs a script with the modules of edition 5. `wait()` takes `waitMs` without any timer. */
+function runInEdition5(code, waitMs) {
+  const modules = join(folder, "edition-5");
+  cpSync(join(here, "..", "node"), modules, { recursive: true });
+  cpSync(join(modules, "timers_private.cjs"), join(modules, "timers.cjs"));
+  const marker = join(mkdtempSync(join(folder, "starts-")), "intact");
+  writeFileSync(marker, "");
+  const script = `const began = Date.now(), sleep = require("node:timers/promises").setTimeout;
+    const { execFile } = require("node:child_process");
+    const wait = () => new Promise((done) => execFile("sleep", ["${waitMs / 1000}"], done));
+    (async () => { ${code} })().then((shown) => {
+      console.log(shown ?? Date.now() - began);
+      process.exit();
+    });`;
+  const NODE_OPTIONS = `--require "${join(modules, "agreed.cjs")}"`;
+  return run(script, { NODE_OPTIONS, QUORATE_EDITION: "5", QUORATE_STARTS_MARKER: marker });
+}
+
+test("only a timer that is awaited moves the shared clock, from edition 5 on", () => {
+  for (const [code, expected] of [
+    ["setInterval(() => {}, 20); await wait();", "0"],
+    ["setInterval(async () => {}, 20); await wait();", "0"],
+    ["const next = async () => void setTimeout(next, 20); next(); await wait();", "0"],
+    ["setTimeout(() => {}, 150); await wait();", "0"],
+    ["setInterval(() => {}, 7); await Promise.all([sleep(30), sleep(50), wait()]);", "50"],
+    ["setInterval(async () => { await sleep(1); }, 20); await wait();", "0"],
+    ...[
+      "sleep(30)",
+      "new Promise((done) => setTimeout(async () => { await null; done(); }, 30))",
+      "new Promise((done) => setTimeout(() => process.nextTick(done), 30))",
+      "new Promise((done) => setTimeout(() => require('node:fs').stat('.', done), 30))",
+      "new Promise((done) => setTimeout(() => done(Promise.resolve()), 30))",
+    ].map((pause) => [`while (Date.now() < began + 100) await ${pause};`, "120"]),
+    [
+      `for await (const _ of require("node:timers/promises").setInterval(30)) if (Date.now() > began + 100) break;`,
+      "120",
+    ],
+    [
+      `await new Promise(function poll(done) {
+        if (Date.now() < began + 100) setTimeout(poll, 40, done); else done();
+      });`,
+      "120",
+    ],
+    [
+      `await new Promise((done) => {
+        const timer = setInterval(() => Date.now() < began + 50 || done(clearInterval(timer)), 20);
+      });`,
+      "60",
+    ],
+    [
+      `return new Promise((done) => {
+        let first;
+        setInterval(() => (first ??= wait().then(() => done(Date.now() - began))), 20);
+      });`,
+      "20",
+    ],
+  ]) {
+    for (const waitMs of [0, 300]) assert.equal(runInEdition5(code, waitMs), expected, code);
+  }
+});
+
+test("a timer draws from the stream of the code that has set it", () => {
+  const draw = `Math.random() + require("node:crypto").randomUUID()`;
+  const inTimers = `let all = ${draw};
+    return new Promise((done) => setTimeout(() => {
+      all += ${draw};
+      setTimeout(() => done(all + ${draw}));
+    }));`;
+  assert.equal(runInEdition5(inTimers, 0), runInEdition5(`return [1, 2, 3].map(() => ${draw}).join("");`, 0));
 });

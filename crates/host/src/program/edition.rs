@@ -187,6 +187,12 @@ table! {
     gives_up_dumps: Edition(5),
     /// Whether every dump script of an image gets that image's command.
     tells_scripts_command: Edition(5),
+    /// Whether a start waits for its work until its deadline, under `settle` or `timers`.
+    settles_start: Edition(5),
+    /// Whether a timer of Node moves the shared clock only if a promise has waited for it.
+    has_private_timers: Edition(5),
+    /// Whether a server may exit with an error within the request that has started it.
+    excuses_helpers: Edition(5),
 }
 
 impl Behaviour {

@@ -38,9 +38,9 @@ const SERVER_CRASHED: &str = "was a server, and has crashed, but the program wen
 const KILLED_AT_STOP: &str = "got SIGKILL from the program during a stop, so it may not have \
     saved; give it more time there";
 
-const NEVER_IDLE: &str = "the program was still busy three call timeouts after a response, so \
-    requests did not wait for it, and instances may differ; split that job, stop the thread that \
-    spins, or raise `copy.call_timeout_ms`";
+const NEVER_IDLE: &str = "the program was still busy at the end of its start time, or three call \
+    timeouts after a response, so requests did not wait for it, and instances may differ; split \
+    that job, stop the thread that spins, or raise `--start-time` or `copy.call_timeout_ms`";
 
 const LONG_POLL: &str = "a request timed out while the program waited for a timer or for another \
     request, and the instance had to be restored; block long polls and event streams at the front \

@@ -266,13 +266,30 @@ impl Program {
         let is_silent = || output.as_ref().is_some_and(|output| output.lacks_text());
         with_timers(timeline.clone(), is_silent, self.wait_until_ready(deadline)).await?;
         self.rest_after_connection().await;
-        timed::finish_start(timeline.as_ref(), self.plan.readiness.wait).await;
-        self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
+        let listened = began.elapsed();
+        // A program that never rests would make any start time look too short.
+        let has_rested = self.settle_start(deadline).await;
+        let took = if has_rested { began.elapsed() } else { listened };
+        self.start_time = took.saturating_sub(self.plan.readiness.wait);
         info!(at = %address, "the service's program runs");
         let guard = self.guard_id().filter(|_guard| self.wiring.is_on_machine());
         let open = guard.map(|guard| reachable::open_ports(guard, port, self.plan.rules()));
         self.plan.notices.set_reachable(open.unwrap_or_default());
         Ok(address)
+    }
+
+    /// Waits for the work that follows a start. Returns `false` if that has not ended.
+    async fn settle_start(&mut self, deadline: Instant) -> bool {
+        timed::finish_start(self.timeline.as_ref(), &self.plan, deadline).await;
+        if self.plan.behaviour().settles_start
+            && let Some(settler) = self.settler()
+        {
+            settler.start_deadline = Some(deadline);
+            let is_idle = settler.wait().await;
+            settler.start_deadline = None;
+            return is_idle;
+        }
+        !self.has_unfinished_timers().await
     }
 
     /// What it draws for the connection that found its port must precede the first request.

@@ -91,6 +91,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     stops::a_save_that_its_own_supervisor_kills_is_no_checkpoint_from_edition_4_on
     stops::the_first_thread_gets_a_signal_that_a_continue_follows
     stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
+    stops::a_server_may_fail_within_the_request_that_has_started_it_from_edition_5_on
     stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop
     stops::in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped
     stops::a_stop_signal_that_can_do_nothing_is_replaced
@@ -108,6 +109,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     traced::python_sources_get_agreed_times_from_edition_4_on
     stops::an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it
     settling::work_after_a_response_gets_the_time_of_its_own_request
+    settling::a_start_waits_for_its_work_from_edition_5_on
     settling::a_process_that_spins_is_named_and_stops_no_request
     timers::each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_clock_file
     timers::jobs_caches_and_schedulers_agree_with_a_replay_in_python

@@ -1,7 +1,7 @@
 //! Runs programs that work after their response, under the mechanism `settle`.
 
 use crate::{site::Site, traced::rules_with};
-use quorate_host::program::{Mechanism, Notice, NoticeBoard, Program, ProgramPlan};
+use quorate_host::program::{Mechanism, Notice, NoticeBoard, Profile, Program, ProgramPlan};
 use quorate_types::{Digest, UnixMillis};
 use std::{
     fs,
@@ -82,4 +82,36 @@ pub(crate) fn a_process_that_spins_is_named_and_stops_no_request() {
         assert!(notices.all().contains(&Notice::NeverIdle));
         program.stop().await;
     });
+}
+
+pub(crate) fn a_start_waits_for_its_work_from_edition_5_on() {
+    let script = r#"
+import os, socket, sys
+server = socket.create_server(("", int(sys.argv[1])))
+def uptime(): return float(open("/proc/uptime").read().split()[0])
+end = uptime() + float(sys.argv[2])
+while uptime() < end: sum(range(100_000))
+open("loaded", "w").close()
+while True: server.accept()
+"#;
+    let settle = [Mechanism::Trace, Mechanism::Settle];
+    let timers = [Mechanism::Trace, Mechanism::Namespaces, Mechanism::Timers];
+    // Only the second program works for longer than any wait after a request.
+    for (mechanisms, edition, seconds, has_waited) in
+        [(&settle[..], 5, 5, true), (&timers, 5, 23, true), (&settle, 4, 600, false)]
+    {
+        let Some(newest) = rules_with(mechanisms) else { return };
+        let site = Site::with_common_secret();
+        fs::write(site.path("shop/shop.py"), script).unwrap();
+        let line = format!("exec python3 shop.py {{port}} {seconds}");
+        let command = Profile { edition, ..newest }.join(&line).into();
+        let start_timeout = Duration::from_secs(300);
+        let mut program = Program::new(ProgramPlan { command, start_timeout, ..site.plan() });
+        crate::block_on(async {
+            program.restart().await.unwrap();
+            assert_eq!(site.path("data/program/work/loaded").exists(), has_waited, "{seconds} s");
+            assert_eq!(program.start_time().as_secs() >= seconds - 1, has_waited);
+            program.stop().await;
+        });
+    }
 }

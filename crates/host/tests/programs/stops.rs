@@ -145,6 +145,46 @@ pub(crate) fn the_crash_of_a_server_ends_the_program_unless_its_version_is_named
     }
 }
 
+pub(crate) fn a_server_may_fail_within_the_request_that_has_started_it_from_edition_5_on() {
+    let Some(newest) = rules_with(&Mechanism::DEFAULT) else { return };
+    // Like an office suite that has created its profile.
+    let helper = "import os, socket, time
+listener = socket.create_server(('127.0.0.1', 0)); open('up', 'w').close()
+while not os.path.exists('end'): time.sleep(0.05)
+os._exit(81)";
+    let script = "./server {port} & echo ready; until [ -e go ]; do sleep 0.05; done
+        python3 helper.py; : >noticed; wait";
+    for (edition, is_in_later_request, survives) in
+        [(5, false, true), (5, true, false), (4, false, false)]
+    {
+        let site = Site::with_common_secret();
+        fs::write(site.path("shop/helper.py"), helper).unwrap();
+        let plan = plan_of(&site, &Profile { edition, ..newest.clone() }, script);
+        let mut replay = ReplayProgram::new(plan).unwrap();
+        let file = |name: &str| site.path("data/program/work").join(name);
+        block_on(async {
+            replay.restart().await.unwrap();
+            let program = replay.process().unwrap();
+            program.begin_request(UnixMillis(5), Digest::ZERO).await;
+            fs::write(file("go"), "").unwrap();
+            crate::wait_until(|| file("up").exists());
+            if is_in_later_request {
+                program.begin_request(UnixMillis(6), Digest::ZERO).await;
+            }
+            fs::write(file("end"), "").unwrap();
+            if survives {
+                crate::wait_until(|| file("noticed").exists());
+                return program.stop().await;
+            }
+            let ended = program.wait().await.to_string();
+            assert!(
+                ended.contains("ended with exit status: 81, and may have lost data"),
+                "{ended}"
+            );
+        });
+    }
+}
+
 pub(crate) fn in_an_image_only_a_process_that_can_hold_data_fails_a_stop() {
     let failing = "trap 'exit 1' TERM; : >/tmp/up; while :; do sleep 0.05; done";
     let stubborn = "trap '' TERM; : >/tmp/up; exec sleep 600";

@@ -53,7 +53,8 @@ impl Mechanism {
 
 impl Profile {
     /// Whether a program with these rules has the mechanisms that a rehearsal needs.
-    pub(crate) fn can_be_sealed(&self) -> bool {
+    #[must_use]
+    pub fn can_be_sealed(&self) -> bool {
         self.has(Mechanism::Trace) && self.has(Mechanism::Namespaces)
     }
 

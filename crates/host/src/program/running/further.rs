@@ -92,7 +92,7 @@ impl FurtherImages {
         }
         missing.into_iter().for_each(|ports| part.plan.notices.post(Notice::PortsClosed(ports)));
         idle::wait_until_rested(guard, IMAGE_REST, IMAGE_SETTLE_TIMEOUT).await;
-        timed::finish_start(timeline.as_ref(), Duration::ZERO).await;
+        timed::finish_start(timeline.as_ref(), &part.plan, deadline).await;
         Ok(())
     }
 

@@ -387,6 +387,9 @@ impl ProgramPlan {
         if behaviour.separates_scripts {
             prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
         }
+        if behaviour.has_private_timers {
+            agreed::use_private_timers(&folder).map_err(FilesError::at(&folder))?;
+        }
         if rules.has(Mechanism::Java) {
             prepared = prepared.with_java_agent(&folder, &seen).map_err(FilesError::at(&folder))?;
         }

@@ -36,9 +36,9 @@ struct Timeout {
 }
 
 impl Timeout {
-    fn limit(&self, call_timeout: Duration, now: Instant) -> Duration {
+    fn limit(&self, longest: Duration, now: Instant) -> Duration {
         match self.given_up_at {
-            None => call_timeout * SETTLE_FACTOR,
+            None => longest,
             Some(last) if now >= last + RETRY_PERIOD => RETRY_WAIT,
             Some(_) => Duration::ZERO,
         }
@@ -61,6 +61,8 @@ pub(super) struct Settler {
     outputs: Vec<OutputProbe>,
     timeout: Timeout,
     pub(super) call_timeout: Duration,
+    /// During a start, no wait gives up before this.
+    pub(super) start_deadline: Option<Instant>,
     pub(super) notices: NoticeBoard,
 }
 
@@ -71,6 +73,7 @@ impl Settler {
             outputs: Vec::new(),
             timeout: Timeout::default(),
             call_timeout: CALL_TIMEOUT,
+            start_deadline: None,
             notices,
         }
     }
@@ -95,12 +98,13 @@ impl Settler {
     }
 
     pub(super) fn longest_wait(&self) -> Duration {
-        self.call_timeout * SETTLE_FACTOR
+        let left = self.start_deadline.map(|it| it.saturating_duration_since(Instant::now()));
+        (self.call_timeout * SETTLE_FACTOR).max(left.unwrap_or_default())
     }
 
     /// Returns whether the program is idle.
     pub(super) async fn wait(&mut self) -> bool {
-        let limit = self.timeout.limit(self.call_timeout, Instant::now());
+        let limit = self.timeout.limit(self.longest_wait(), Instant::now());
         let is_idle = self.wait_briefly(limit).await;
         if !is_idle && !self.has_given_up() {
             self.notices.post(Notice::NeverIdle);
@@ -142,7 +146,7 @@ mod tests {
         let start = Instant::now();
         let mut wait = |ms, is_idle| {
             let now = start + Duration::from_millis(ms);
-            let limit = timeout.limit(CALL_TIMEOUT, now);
+            let limit = timeout.limit(CALL_TIMEOUT * SETTLE_FACTOR, now);
             timeout.record(limit, is_idle, now);
             limit.as_millis()
         };

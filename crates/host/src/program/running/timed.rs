@@ -4,20 +4,28 @@ use super::{
     Program,
     timeline::{Pace, STOP_TIME, Timeline},
 };
-use crate::program::{Notice, messages::GuardMessage};
+use crate::program::{Notice, ProgramPlan, messages::GuardMessage};
 use quorate_proof::sha256;
 use quorate_types::{Digest, UnixMillis};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// An image often listens while its other servers still start. So its timers run on for this long.
 const START_TIME: Duration = Duration::from_millis(250);
 
-/// Runs the timers that follow the start of an image, and this much longer.
-pub(super) async fn finish_start(timeline: Option<&Timeline>, wait: Duration) {
+/// Runs the timers that follow the start of an image, and its start wait. Up to edition 4, the
+/// clock moves on after one ordinary wait, even if the image still works.
+pub(super) async fn finish_start(
+    timeline: Option<&Timeline>,
+    plan: &ProgramPlan,
+    deadline: Instant,
+) {
     if let Some(timeline) = timeline {
         let mut timers = timeline.lock().await;
+        timers.settler.start_deadline = plan.behaviour().settles_start.then_some(deadline);
         timers.rest().await;
-        timers.pass(START_TIME + wait).await;
+        timers.pass(START_TIME + plan.readiness.wait).await;
+        timers.settler.start_deadline = None;
     }
 }
 

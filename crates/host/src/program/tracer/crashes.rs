@@ -3,10 +3,11 @@
 //! One request can crash a database at every member. Its clients would then agree on errors, and
 //! the next checkpoint would lack what it had not saved. So from edition 4 on, the unclean end of a
 //! server between the first request and the stop ends the whole program, also in a replay. A server
-//! that another of the program's processes has told to end does not count.
+//! that another of the program's processes has told to end does not count. From edition 5 on, nor
+//! does a request's helper that exits with an error: it holds no earlier request's data.
 
 use super::family::Member;
-use crate::program::{Notice, exits, notices::Notices};
+use crate::program::{Notice, edition::Behaviour, exits, notices::Notices};
 use libc::{SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 
@@ -20,15 +21,18 @@ enum Phase {
 
 pub(super) struct Crashes {
     phase: Phase,
-    ends_program: bool,
+    behaviour: Behaviour,
+    /// How many requests have begun.
+    pub(super) requests: u64,
     /// A crash that matters only if the program outlives it.
     unreported: Option<String>,
     notices: Notices,
 }
 
 impl Crashes {
-    pub(super) fn new(ends_program: bool) -> Self {
-        Self { phase: Phase::Prepared, ends_program, unreported: None, notices: Notices::default() }
+    pub(super) fn new(behaviour: Behaviour) -> Self {
+        let notices = Notices::default();
+        Self { phase: Phase::Prepared, behaviour, requests: 0, unreported: None, notices }
     }
 
     pub(super) fn on_start(&mut self) {
@@ -37,6 +41,7 @@ impl Crashes {
 
     /// The time of the start is announced like a request, but before the start.
     pub(super) fn on_request(&mut self) {
+        self.requests += 1;
         if self.phase == Phase::Starting {
             self.phase = Phase::Serving;
         }
@@ -59,10 +64,14 @@ impl Crashes {
         if self.phase != Phase::Serving || !is_crash(process, status) {
             return false;
         }
-        if !self.ends_program {
+        let is_helper = process.request == self.requests && process.parent.is_some();
+        if self.behaviour.excuses_helpers && is_helper && status.code().is_some() {
+            return false;
+        }
+        if !self.behaviour.ends_with_servers {
             self.unreported = Some(process.name.clone());
         }
-        self.ends_program
+        self.behaviour.ends_with_servers
     }
 }
 
@@ -107,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_crash_counts_only_between_the_first_request_and_the_stop() {
-        let mut crashes = Crashes::new(true);
+        let mut crashes = Crashes::new(Behaviour::NEWEST);
         let events =
             [Crashes::on_request, Crashes::on_start, Crashes::on_request, Crashes::on_stop];
         let ends = events.map(|event| {
@@ -115,5 +124,21 @@ mod tests {
             crashes.on_exit(&server(&[]), ExitStatus::from_raw(SIGABRT))
         });
         assert_eq!(ends, [false, false, true, false]);
+    }
+
+    #[test]
+    fn only_an_exit_code_of_the_current_requests_helper_is_excused() {
+        let mut crashes = Crashes::new(Behaviour::NEWEST);
+        crashes.on_start();
+        crashes.on_request();
+        for (request, parent, status, is_counted) in [
+            (1, Some(2), 81 << 8, false),
+            (0, Some(2), 81 << 8, true),
+            (1, None, 81 << 8, true),
+            (1, Some(2), SIGABRT, true),
+        ] {
+            let process = Member { request, parent, ..server(&[]) };
+            assert_eq!(crashes.on_exit(&process, ExitStatus::from_raw(status)), is_counted);
+        }
     }
 }

@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 pub(super) struct Member {
     /// The process that has forked it, while that runs. Init does not count.
     pub(super) parent: Option<i32>,
+    /// The number of the request during which it began.
+    pub(super) request: u64,
     /// Whether it has listened, accepted, or opened a file of the state for writing.
     pub(super) holds_data: bool,
     /// Whether it is the first process, holds data, or has had a descendant that does.

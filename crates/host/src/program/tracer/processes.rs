@@ -53,7 +53,7 @@ impl Processes {
             family: Family::default(),
             keepers: Keepers::new(program),
             deaths: Deaths::new(init, program.behaviour),
-            crashes: Crashes::new(program.behaviour.ends_with_servers),
+            crashes: Crashes::new(program.behaviour),
             process_one: program.behaviour.is_process_one.then(ProcessOne::default),
             signals: Signals::default(),
             parents: Parents::default(),
@@ -65,6 +65,9 @@ impl Processes {
     /// Adds a thread that may be a new process. If it is one, returns its parent.
     pub(super) fn add(&mut self, thread: Thread) -> Option<i32> {
         let parent = self.family.add(thread)?;
+        if let Some(member) = self.family.member_of(thread) {
+            member.request = self.crashes.requests;
+        }
         self.keepers.on_new_process(thread.0.as_raw(), &mut self.family);
         if self.process_one.is_some() {
             self.deaths.process_one.get_or_insert(thread);
