@@ -23,6 +23,7 @@ use quorate_replica::{
     differing_answer,
     execute::seed,
     instance::FIRST_INDEX,
+    shed::is_refusal_under_load,
     was_called,
 };
 use quorate_types::{Call, Digest, Exchange, Index, UnixMillis};
@@ -405,7 +406,12 @@ impl FreshInstance {
             super::replay::execution_rules(&self.policies, entry.time, self.rules.coverage.clone());
         let rules = quorate_replica::ExecutionRules { body_max: self.rules.body_max, ..rules };
         let answer = differing_answer(&rules, answer, exchange);
-        Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
+        let Some(answer) = answer else { return Ok(None) };
+        let mut difference = Difference::between(entry.index, exchange, &answer);
+        if answer.status != exchange.response.status && is_refusal_under_load(exchange) {
+            difference.summary += "; the logged answer is a refusal, which load may have caused";
+        }
+        Ok(Some(difference))
     }
 }
 

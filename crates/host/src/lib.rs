@@ -70,7 +70,7 @@ pub use layer2::{
 };
 pub use reads::read_host::{READ_ROUTE_WRITES, ReadHost};
 pub use restore::{
-    AnswerCallback, HostParts,
+    AnswerCallback, HostParts, ReturnCallback,
     checkpoint_rule::{CheckpointKind, CheckpointVote, CheckpointVoters},
     history::CallHistory,
     replay_program::ReplayProgram,
@@ -80,6 +80,7 @@ pub use restore::{
 };
 pub use status::{
     checkpoint_status::{CheckpointStatus, Compared},
+    failed_calls::{FAILURES_OF_OUTAGE, FailedCalls},
     full_disk::DiskMargin,
     metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics},
     pacing::PAUSE_MAX,

@@ -13,6 +13,7 @@
 //! | `parts` | prepares one beside the replica's instance, within limits of room and memory |
 //! | `scratch` | runs its sealed instances |
 //! | `changes` | finds the files that they change |
+//! | `outage` | goes back in the log, if the program has used something up |
 //! | `script` | decides which instances start |
 //! | `judge` | judges what the probes show after the switch |
 //! | `unsaved` | finds writes that leave no trace |
@@ -40,6 +41,7 @@ mod kinds;
 mod logins;
 mod marks;
 mod observer;
+mod outage;
 mod parts;
 mod probes;
 mod refusals;

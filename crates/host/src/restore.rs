@@ -46,9 +46,12 @@ use quorate_ledger::Disk;
 use quorate_replica::{
     acceptance,
     answers::slot_bytes_max,
-    instance::{CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin},
+    instance::{
+        CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin, Return,
+    },
 };
-use quorate_types::{Call, Index, Response, Slot, UnixMillis};
+use quorate_system::locked;
+use quorate_types::{Call, Index, Response, Slot};
 use replay::Replay;
 use reset::ResetMethod;
 use review::ReplayReview;
@@ -59,6 +62,9 @@ use tracing::{debug, info, warn};
 
 /// The callback that receives the answers to a slot's calls.
 pub type AnswerCallback = Arc<dyn Fn(Slot, Vec<Option<Response>>) + Send + Sync>;
+
+/// The callback that looks for partners. [`crate::Host::resume`] must follow.
+pub type ReturnCallback = Arc<dyn Fn(Return) + Send + Sync>;
 
 /// The parts from which a host is built.
 pub struct HostParts<D> {
@@ -80,6 +86,8 @@ pub struct HostParts<D> {
     pub is_at_genesis: bool,
     /// The callback for answers.
     pub on_answers: AnswerCallback,
+    /// The callback for an instance that returns while the service does not answer.
+    pub on_return: ReturnCallback,
 }
 
 /// How often an idle instance that waits for room checks its disk.
@@ -284,9 +292,13 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Returns whether the instance must skip a request with this agreed time.
-    pub(super) fn waits_for_others(&mut self, time: UnixMillis) -> bool {
-        self.tracker.waits_for_others(time, &self.history)
+    /// Returns whether the instance may execute the next slot only with partners.
+    pub(super) fn needs_partners(&mut self) -> bool {
+        self.tracker.needs_partners(&self.history)
+    }
+
+    pub(super) fn announce(&mut self, slot: Slot) -> Return {
+        self.tracker.announce(slot)
     }
 
     /// Marks the instance's state as unknown, and publishes and logs the reason.
@@ -333,6 +345,14 @@ impl<D: Disk> Restorer<D> {
     pub(super) fn fail(&mut self, loss: &StateLoss) {
         self.tracker.fail(self.caller.failure(loss));
         self.report_failure(loss);
+    }
+
+    /// Only a program without a layer 2 has checkpoints by vote.
+    fn count_failure(&self, entry: Index, loss: &StateLoss) {
+        let can_restart = self.kind.program().is_some() && self.caller.layer2.is_none();
+        if can_restart && loss.is_caused_by_request() {
+            locked(&self.metrics.first.failed_calls).on_failure(entry);
+        }
     }
 
     fn report_failure(&mut self, loss: &StateLoss) {
@@ -398,6 +418,7 @@ impl<D: Disk> Restorer<D> {
             fetch_wait,
             crashing,
             metrics,
+            shed: Vec::new(),
         };
         replay.run().await?;
         if was_lost {
@@ -476,6 +497,7 @@ impl<D: Disk> Restorer<D> {
                 }
                 Err(loss) => {
                     if !self.tracker.on_no_answer(&mut served, call, self.caller.failure(&loss)) {
+                        self.count_failure(call.index, &loss);
                         self.report_failure(&loss);
                         break;
                     }

@@ -2,6 +2,7 @@
 
 pub(super) mod checkpoint_status;
 pub(super) mod dump_status;
+pub(super) mod failed_calls;
 pub(super) mod findings;
 pub(super) mod first_instance;
 pub(super) mod full_disk;

@@ -3,13 +3,16 @@
 mod call_queue;
 
 use crate::{
-    DiskMargin, InstanceMetrics, ResetMethod,
+    CallHistory, DiskMargin, InstanceMetrics, ResetMethod,
     restore::{AnswerCallback, HostParts, Restorer},
     status::state_loss::StateLoss,
 };
 use call_queue::{CallQueue, Work};
 use quorate_ledger::Disk;
-use quorate_replica::{acceptance, instance::Hint};
+use quorate_replica::{
+    acceptance,
+    instance::{Hint, is_last_call_unanswered},
+};
 use quorate_types::{Call, Slot};
 use std::{io, sync::Arc, thread, time::Duration};
 use tokio::{
@@ -53,10 +56,12 @@ impl Host {
         };
         let metrics = Arc::new(InstanceMetrics::with_margin(disk));
         let on_answers = Arc::clone(&parts.on_answers);
-        let queue = CallQueue::new(receiver, Arc::clone(&on_answers));
+        let queue = CallQueue::new(receiver, Arc::clone(&on_answers), Arc::clone(&parts.on_return));
+        let CallHistory { reader, rules } = &parts.history;
+        let history = CallHistory { reader: reader.clone(), rules: rules.clone() };
         let restorer = Restorer::new(parts, Arc::clone(&metrics));
         let backoff = RestoreBackoff::default();
-        let worker = Worker { queue, restorer, backoff, metrics: Arc::clone(&metrics) };
+        let worker = Worker { queue, restorer, history, backoff, metrics: Arc::clone(&metrics) };
         let builder = thread::Builder::new().name("instance".into());
         builder.spawn(move || runtime.block_on(worker.run()))?;
         Ok(Self { work, on_answers, metrics })
@@ -82,6 +87,12 @@ impl Host {
             // If the queue is full, the instance is too far behind to go ahead.
             let _ = self.work.try_send(Work::CallAhead(hint));
         }
+    }
+
+    /// Ends the wait of a returning instance for partners.
+    pub fn resume(&self, slot: Slot, may_execute: bool) {
+        // The queue is empty while the instance waits. If it has been lost since, the calls expire.
+        let _ = self.work.try_send(Work::Resume { slot, may_execute });
     }
 
     /// Reports that the replicas agreed on a slot, and whether the instance kept up.
@@ -115,6 +126,8 @@ impl Host {
 struct Worker<D> {
     queue: CallQueue,
     restorer: Restorer<D>,
+    /// The log, which can be read while the restorer is busy.
+    history: CallHistory<D>,
     backoff: RestoreBackoff,
     metrics: Arc<InstanceMetrics>,
 }
@@ -201,8 +214,9 @@ impl<D: Disk> Worker<D> {
                 self.restore().await?;
                 continue;
             }
-            if self.queue.first().is_some_and(|call| self.restorer.waits_for_others(call.time)) {
-                self.queue.give_up();
+            if self.queue.lacks_partners() && self.restorer.needs_partners() {
+                self.queue.look_for_partners(|slot| self.restorer.announce(slot));
+                return Ok(());
             }
             let Some((slot, calls)) = self.queue.take() else {
                 if let Some(hint) = self.queue.take_hint() {
@@ -238,7 +252,10 @@ impl<D: Disk> Worker<D> {
             if !self.restorer.can_restore() || self.restorer.is_stopped() {
                 return Ok(());
             }
-            if matches!(loss, StateLoss::ReplayDiffers(_) | StateLoss::Superseded) {
+            if matches!(
+                loss,
+                StateLoss::ReplayDiffers(_) | StateLoss::Shed(_) | StateLoss::Superseded
+            ) {
                 // The next attempt backs off after it has started the instance.
                 pause = PAUSE_MIN;
             }
@@ -290,6 +307,7 @@ impl<D: Disk> Worker<D> {
         let queue = &mut self.queue;
         // All instances switch at the same position, so no other one answers meanwhile.
         let waits_for_version = restorer.is_switch_due();
+        queue.has_expired = false;
         let mut attempt = std::pin::pin!(restorer.catch_up());
         loop {
             tokio::select! {
@@ -297,8 +315,10 @@ impl<D: Disk> Worker<D> {
                 caught_up = &mut attempt => return Ok(caught_up),
                 result = queue.next_or_give_up(!waits_for_version) => result?,
             }
+            // The others answer, but each of their outcomes waits for this replica's report.
+            let is_in_the_way = queue.has_expired && !is_last_call_unanswered(&self.history);
             // The previous attempt differed, so this one is not worth waiting for.
-            if self.metrics.has_findings() {
+            if is_in_the_way || self.metrics.has_findings() {
                 queue.give_up();
             }
         }

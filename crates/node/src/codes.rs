@@ -387,9 +387,17 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          killed 3 s after the last one that does. Nothing is lost, but clients wait meanwhile.";
     "program-never-idle":
         "Under the mechanism `settle`, a request waits until all of the program's threads sleep, \
-         for at most three times `copy.call_timeout_ms`. One such wait timed out. Requests do \
-         not wait again until the program has rested, so its background work can make instances \
-         differ meanwhile. Split a long job, stop a thread that spins, or raise that timeout.";
+         for at most three times `copy.call_timeout_ms`. A start waits until `--start-time` is \
+         over. One such wait timed out. Requests do not wait again until the program has rested, \
+         so its background work can make instances differ meanwhile. Split a long job, stop a \
+         thread that spins, or raise that limit.";
+    "program-keeps-failing":
+        "The program has crashed or hung at each of its last requests. It may have used something \
+         up, such as a pool of connections or its heap, and each restore replays the requests \
+         that did so. With `--checkpoint-entries`, the members rehearse a checkpoint, and restart \
+         it from its files. If that would lose data, they hold it: see `checkpoint-held`. Without \
+         checkpoints, a quorum of operators runs `quorate deploy --again`. The next answered \
+         request ends this problem.";
     "program-long-poll":
         "Under the mechanism `timers`, requests run one at a time, and even a read moves the \
          program's clock. One of them timed out while all threads slept, as a long poll or an \
@@ -530,6 +538,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          data/differences.txt has the details. If the program or its environment changed, undo \
          that and restart the replica. If the difference is harmless, a quorum of operators runs \
          `quorate accept-difference`. As a 502 it replaces `copies-silent`, and has no proof.";
+    "replay-skips":
+        "The program once answered a request with 408, 429 or 5xx, and a replay would serve it. So \
+         the replay leaves out the requests with that status from there on; for a 500, only \
+         those of that route. If a later answer shows that they had an effect, it executes them \
+         and ignores their answers. Every other answer must match the log. Nothing needs to be \
+         done.";
     "difference-malformed":
         "The acceptance names no entry of this replica's log, an unknown part of an answer, or an \
          invalid method or path. `quorate status` prints the command to run.";

@@ -57,6 +57,8 @@ pub(crate) enum Notice {
     Abandon(Ticket),
     /// The responses of this replica's service instance to a slot's calls.
     Answered { slot: Slot, answers: Vec<Option<Response>> },
+    /// The instance needs partners for a slot's calls.
+    Returned(quorate_replica::instance::Return),
     /// A result of the trusted counter.
     Attested { request: CertifyRequest, answer: Result<CounterCertificate, CounterError> },
     /// A notice of CometBFT.

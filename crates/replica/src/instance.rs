@@ -7,18 +7,18 @@
 //! `execute-ahead`). The tracker holds those answers until the first slot is confirmed and the
 //! replica makes the same calls. So each report comes from the state that the log implies.
 
-mod holdback;
-
-use crate::{ExecutionRules, differing_answer, was_called};
-use holdback::Holdback;
+use crate::{ExecutionRules, answers::is_unanswered, differing_answer, was_called};
 use quorate_types::{
-    Call, Exchange, Index, Request, Response, Slot, UnixMillis,
+    Call, Exchange, Index, Request, Response, Slot,
     bug::{Bug, seeded},
 };
 use std::{sync::Arc, time::Duration};
 
 /// The index of the first request. Entry 0 names the policy.
 pub const FIRST_INDEX: Index = Index(1);
+
+/// How many entries are searched for the last call.
+const LOOK_BACK_MAX: u64 = 64;
 
 /// The log with which an instance's answers are compared.
 pub trait CallLog {
@@ -102,6 +102,15 @@ pub struct Hint {
     pub calls: Arc<Vec<Call>>,
 }
 
+/// A restored instance is in step, and has a slot's calls (rule `return-together`).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Return {
+    /// The slot.
+    pub slot: Slot,
+    /// How long the restore took, if the instance needed it because it had executed alone.
+    pub wasted_restore: Option<Duration>,
+}
+
 /// The instance executes ahead of this slot, which is not confirmed yet.
 #[derive(Debug)]
 pub struct UnconfirmedSlot(ServedSlot);
@@ -135,7 +144,9 @@ pub struct InstanceTracker {
     served: Option<ServedSlot>,
     /// The slot after that one. It is confirmed once `served` is `None`.
     held: Option<HeldSlot>,
-    holdback: Holdback,
+    /// Whether the instance was lost, and the service has not been seen to answer since.
+    is_returning: bool,
+    wasted_restore: Option<Duration>,
 }
 
 impl InstanceTracker {
@@ -150,7 +161,8 @@ impl InstanceTracker {
             is_lost: false,
             served: None,
             held: None,
-            holdback: Holdback::default(),
+            is_returning: false,
+            wasted_restore: None,
         }
     }
 
@@ -214,7 +226,7 @@ impl InstanceTracker {
     /// Marks the instance's state as unknown.
     pub fn mark_lost(&mut self) {
         self.discard_state();
-        self.holdback.restart_wait();
+        self.is_returning = true;
     }
 
     /// Gives the state up on purpose, for a checkpoint or a new version of the program.
@@ -262,7 +274,7 @@ impl InstanceTracker {
 
     /// Notes how long the instance took to catch up.
     pub fn on_caught_up(&mut self, duration: Duration) {
-        self.holdback.cover_restore(duration);
+        self.wasted_restore = self.wasted_restore.map(|longest| longest.max(duration));
     }
 
     /// Notes that the instance may have executed a request.
@@ -287,10 +299,23 @@ impl InstanceTracker {
 
     // --- a slot's calls ------------------------------------------------------------------------
 
-    /// Returns whether the instance must skip a request with this agreed time, because it recently
-    /// executed one that too few other instances answered.
-    pub fn waits_for_others(&mut self, time: UnixMillis, log: &impl CallLog) -> bool {
-        self.holdback.must_wait(time) && !is_last_answered(log)
+    /// Returns whether the instance may execute the next slot only with partners, because it has
+    /// been restored while the service does not answer. An ordinary restart waits for nobody.
+    pub fn needs_partners(&mut self, log: &impl CallLog) -> bool {
+        if self.is_returning && !is_last_call_unanswered(log) {
+            self.end_return();
+        }
+        self.is_returning
+    }
+
+    /// Returns what the replica must know to find those partners.
+    pub fn announce(&mut self, slot: Slot) -> Return {
+        Return { slot, wasted_restore: self.wasted_restore.take() }
+    }
+
+    fn end_return(&mut self) {
+        self.is_returning = false;
+        self.wasted_restore = None;
     }
 
     /// Begins a slot, whose calls the driver then makes in order.
@@ -348,7 +373,7 @@ impl InstanceTracker {
     /// Allows the calls of a hint, if the instance has answered all of the slot before them. The
     /// driver then makes them like any slot's, and passes the answers to [`Self::hold`].
     pub fn begin_ahead(&mut self, hint: &Hint) -> Option<UnconfirmedSlot> {
-        if self.is_lost || self.held.is_some() || self.holdback.is_active() {
+        if self.is_lost || self.held.is_some() || self.is_returning {
             return None;
         }
         let next = self.next;
@@ -412,7 +437,7 @@ impl InstanceTracker {
         if !kept_up && !seeded(Bug::LateAnswerUncompared) {
             return self.check_served(log);
         }
-        self.holdback.reset();
+        self.end_return();
         self.served = None;
         None
     }
@@ -450,7 +475,7 @@ impl InstanceTracker {
             }
         };
         if mismatch == Mismatch::ExecutedAlone {
-            self.holdback.back_off();
+            self.wasted_restore = Some(Duration::ZERO);
         }
         self.mark_lost();
         Some(mismatch)
@@ -477,10 +502,17 @@ impl InstanceTracker {
     }
 }
 
-/// Returns whether enough instances executed the last request of the log.
-fn is_last_answered(log: &impl CallLog) -> bool {
-    let last = log.end().0.checked_sub(1).and_then(|last| log.exchange(Index(last)));
-    last.is_some_and(|it| was_called(log.rules().version, &it))
+/// Returns whether too few instances answered the log's last call, or that may be so.
+#[must_use]
+pub fn is_last_call_unanswered(log: &impl CallLog) -> bool {
+    let end = log.end().0;
+    let first = end.saturating_sub(LOOK_BACK_MAX);
+    let mut exchanges = (first..end).rev().filter_map(|index| log.exchange(Index(index)));
+    let last = exchanges.find_map(|exchange| match was_called(log.rules().version, &exchange) {
+        true => Some(false),
+        false => is_unanswered(&exchange.response).then_some(true),
+    });
+    last.unwrap_or(first > 0)
 }
 
 /// Returns whether a request changes nothing, according to its method (RFC 9110, 9.2.1).

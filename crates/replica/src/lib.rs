@@ -64,7 +64,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 
-pub use outcomes::{acceptance, answers, deploy, difference, outcome, retries};
+pub use outcomes::{acceptance, answers, deploy, difference, outcome, retries, shed};
 pub use pipeline::{admit, certify, execute, order, record, replay, signatures};
 pub use recovery::{bootstrap, entries, rejoin, snapshot, sync};
 

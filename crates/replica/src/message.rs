@@ -73,6 +73,19 @@ pub enum Message<M> {
     CosignWithShare(Cosign, Box<Share>),
     /// [`Message::ExecProof`] on such a chain.
     ExecProofWithSum(Arc<ExecProof>, Arc<Sum>),
+    /// The sender's instance has returned, and will execute a slot if it gets partners. This is
+    /// neither signed nor stored. Release 0.8.0 cannot read it.
+    Ready {
+        /// The slot.
+        slot: Slot,
+    },
+}
+
+/// Whether these bytes are a [`Message::Ready`].
+#[must_use]
+pub fn is_ready(frame: &[u8]) -> bool {
+    frame.len() == 1 + size_of::<Slot>()
+        && matches!(Message::<()>::try_from_slice(frame), Ok(Message::Ready { .. }))
 }
 
 /// A quorum's cosignatures of one head, whose last entry names the state after its slot.
@@ -241,6 +254,7 @@ impl<M: Claims> Claims for Message<M> {
             | Self::RejoinReport { .. }
             | Self::AskAnswer { .. }
             | Self::Answer { .. }
+            | Self::Ready { .. }
             | Self::ExecProof(_)
             | Self::CosignWithShare(..)
             | Self::ExecProofWithSum(..)

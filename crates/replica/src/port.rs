@@ -5,7 +5,7 @@
 
 use crate::{
     epochs::Stance,
-    instance::Hint,
+    instance::{Hint, Return},
     message::Message,
     pipeline::{certify::Certified, signatures::Signatures},
     reads::ReadInput,
@@ -58,6 +58,8 @@ pub enum Input<P: Protocol> {
         /// One element per call, in order. `None` means that the instance gave no answer.
         answers: Vec<Option<Response>>,
     },
+    /// The instance needs partners for the last [`Effect::Call`]. [`Effect::Resume`] follows.
+    Returned(Return),
     /// The answer to [`Effect::Attest`].
     Attested {
         /// The request to the trusted counter.
@@ -226,6 +228,13 @@ pub enum Effect<P: Protocol> {
     /// A hint: these calls will follow those of the last [`Effect::Call`]. The instance may execute
     /// them now, and the driver holds the answers until their own call (rule `execute-ahead`).
     CallAhead(Hint),
+    /// The wait that [`Input::Returned`] has begun is over.
+    Resume {
+        /// The slot of the calls.
+        slot: Slot,
+        /// Whether enough other instances execute them. If not, this one gives no answers.
+        may_execute: bool,
+    },
     /// The replicas have agreed on the answers to a slot's calls. An instance that did not do what
     /// was agreed no longer holds the service's state.
     Agreed {

@@ -10,6 +10,7 @@ mod images;
 mod late_programs;
 mod migrations;
 mod missing;
+mod outages;
 mod rehearsals;
 mod restarts;
 mod updates;

@@ -240,9 +240,8 @@ impl<D: Disk> Follower<D> {
         for index in (running.next.0..size).map(Index) {
             let found = self.history.item(index).and_then(|it| self.history.call_at(index, &it));
             let FirstInstance { differences, lessons, .. } = &self.first.first;
-            let is_skipped = locked(lessons).skipped.contains(&index);
             if let Some((call, logged)) = found.map_err(|it| it.to_string())?
-                && !is_skipped
+                && !locked(lessons).leaves_out(index, &logged)
             {
                 let pause = locked(lessons).pause_before(&call);
                 if let Some(pause) = pause {
@@ -260,11 +259,14 @@ impl<D: Disk> Follower<D> {
                     .map_err(|it| it.to_string())?;
                 locked(lessons).pacing.note_answer(&call, Instant::now());
                 let rules = &self.history.rules;
-                if locked(lessons).difference(rules, (index, &logged), answer).is_some() {
+                let mut lessons = locked(lessons);
+                if let Some(difference) = lessons.difference(rules, (index, &logged), answer) {
                     // Before the first read, no read route can be the cause.
                     match running.has_served {
+                        true if lessons.shed.learn(&difference, &logged) => {}
                         true => _ = differences.fetch_add(1, Relaxed),
-                        false => locked(lessons).note_difference(index),
+                        false if lessons.shed.on_difference(&difference, &logged) => {}
+                        false => lessons.note_difference(index),
                     }
                     return Err(format!("it answers entry {index} differently"));
                 }

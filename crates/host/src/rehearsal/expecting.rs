@@ -63,7 +63,7 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
     }
 
     /// Each difference teaches the stage to pace the next replay.
-    async fn replay(&mut self, differences: &mut usize) -> Result<(), Setback> {
+    pub(super) async fn replay(&mut self, differences: &mut usize) -> Result<(), Setback> {
         while *differences < EXACT_REPLAYS_MAX {
             self.stage.start(Origin::LastState).await?;
             if self.stage.replay(Replayed::Exactly).await.is_ok() {

@@ -59,6 +59,18 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         Ok(Answer::of(&self.marks, request, [&first, &last]))
     }
 
+    /// Like [`Self::ask`], but repeats a probe while the instance may still be starting.
+    pub(super) async fn ask_after_start(
+        &mut self,
+        request: &Arc<Request>,
+    ) -> Result<Answer, Setback> {
+        let mut answer = self.ask(request).await?;
+        while answer.status == UNAVAILABLE && self.stage.wait_for_start().await {
+            answer = self.ask(request).await?;
+        }
+        Ok(answer)
+    }
+
     /// Starts a *control*: an instance that has all data, because it has had no restart.
     pub(super) async fn start_control(&mut self) -> Result<(), Setback> {
         self.stage.start(Origin::LastState).await?;
@@ -114,10 +126,7 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         let (reads, writes) = probes.split_at(probes.partition_point(|it| !is_write(it.1)));
         let mut answers = BTreeMap::new();
         for (position, probe) in [reads, reads, writes, writes].into_iter().flatten() {
-            let mut answer = self.ask(probe).await?;
-            while answer.status == UNAVAILABLE && self.stage.wait_for_start().await {
-                answer = self.ask(probe).await?;
-            }
+            let answer = self.ask_after_start(probe).await?;
             seen.marks.extend(&answer.marks);
             answers.insert(position, answer);
         }

@@ -3,15 +3,16 @@
 use super::{
     changes::InstanceFiles,
     kinds::Covered,
+    outage::rehearse_in_outage,
     probes::{ENTRIES_MAX, LoggedCalls as _},
     routes::DiscardedRoutes,
-    scratch::{NO_ROOM, Scratch},
+    scratch::{NO_ROOM, Scratch, UNREADABLE},
     script::{Change, rehearse},
     survey::{REPEAT_DELAY_S, Survey},
     verdict::Verdict,
 };
 use crate::{
-    CallHistory, CallRules, InstanceMetrics,
+    CallHistory, CallRules, FAILURES_OF_OUTAGE, InstanceMetrics,
     program::{
         Profile, ProgramPlan,
         states::{ScratchFiles, StartPoint},
@@ -19,8 +20,7 @@ use crate::{
     },
 };
 use quorate_ledger::Disk;
-use quorate_proof::Entry;
-use quorate_replica::instance::CallLog as _;
+use quorate_replica::{answers::is_unanswered, instance::CallLog as _};
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{fs, pin::pin, sync::Arc, time::Duration};
@@ -123,8 +123,15 @@ impl<D: Disk> RehearsalParts<D> {
         let entries = first.max(self.history.reader.pruned_below())..end.0;
         let mut scratch = self.scratch(last, end, new, &change)?;
         let kills = count_kills_for_memory();
+        let rehearsal = async {
+            let calls = (&self.history, entries);
+            if change.obstacle.is_some() || !self.has_outage(change.since) {
+                return rehearse(&mut scratch, calls, &change).await;
+            }
+            rehearse_in_outage(&mut scratch, calls, &change).await
+        };
         let verdict = tokio::select! {
-            verdict = rehearse(&mut scratch, (&self.history, entries), &change) => Ok(verdict),
+            verdict = rehearsal => Ok(verdict),
             () = self.wait_for_lack_of_room() => Err(NO_ROOM),
             () = cancelled => Err(CANCELLED),
         };
@@ -170,7 +177,7 @@ impl<D: Disk> RehearsalParts<D> {
         new: Digest,
         change: &'a Change,
     ) -> Result<Scratch<'a, D>, String> {
-        let time = self.time_before(end).ok_or("the log cannot be read")?;
+        let time = self.history.time_before(end).ok_or(UNREADABLE)?;
         Ok(Scratch {
             history: &self.history,
             rules: &self.rules,
@@ -184,17 +191,23 @@ impl<D: Disk> RehearsalParts<D> {
             new,
             is_new_version: change.is_new_version,
             asks_dump: change.asks_dump,
-            files: ScratchFiles::new(&self.plan, last, (end, time))
+            files: ScratchFiles::new(&self.plan, last.clone(), (end, time))
                 .map_err(|error| error.to_string())?,
+            plan: &self.plan,
+            last,
             lessons: locked(&self.instance.first.lessons).clone(),
             running: None,
             folders: None,
         })
     }
 
-    fn time_before(&self, end: Index) -> Option<UnixMillis> {
-        let item = self.history.reader.item(Index(end.0.checked_sub(1)?)).ok()??;
-        Entry::parse(&item.entry).ok().map(|entry| entry.time)
+    /// Whether so many entries from this one on lack an answer that the program may be worn out.
+    /// The instance need not have reached them.
+    fn has_outage(&self, first: u64) -> bool {
+        let entries = (first..self.history.end().0).rev();
+        let exchanges = entries.filter_map(|entry| self.history.exchange(Index(entry)));
+        let mut unanswered = exchanges.filter(|exchange| is_unanswered(&exchange.response));
+        unanswered.nth(FAILURES_OF_OUTAGE as usize - 1).is_some()
     }
 
     /// All members rehearse at about the same time, so equal disks would all stop their instances.

@@ -13,7 +13,7 @@ use crate::{
     program::{
         Notice, OUTSIDE_CALL, Program, ProgramError, ProgramPlan, ScriptFailure,
         sandbox::{NOT_CONFINED, stop::Stopped},
-        states::ScratchFiles,
+        states::{ScratchFiles, StartPoint},
     },
     status::{first_instance::ReplayLessons, state_loss::StateLoss},
     switching::saving::try_stop,
@@ -27,6 +27,8 @@ use tokio::time::{Instant, sleep};
 
 /// Why a rehearsal on a full disk tells nothing.
 pub const NO_ROOM: &str = "the disk lacks room for a copy of the data";
+
+pub(super) const UNREADABLE: &str = "the log cannot be read";
 
 /// How often a 503 is repeated.
 const RETRY_PERIOD: Duration = Duration::from_millis(250);
@@ -43,6 +45,9 @@ pub(super) struct Scratch<'a, D> {
     pub(super) rules: &'a CallRules,
     pub(super) disk: &'a DiskMargin,
     pub(super) discarded: &'a DiscardedRoutes,
+    /// The program as it is configured, and where the replica's instance has started.
+    pub(super) plan: &'a ProgramPlan,
+    pub(super) last: StartPoint,
     pub(super) files: ScratchFiles,
     /// The entries since the last state, and the time of the last one.
     pub(super) entries: Range<u64>,
@@ -150,9 +155,73 @@ fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> 
     Setback::Failure(format!("{error}{causes}"))
 }
 
+impl<D: Disk> Scratch<'_, D> {
+    /// Returns `false` if the replay must begin again, to treat refused requests in another way.
+    async fn try_replay(&mut self, replayed: Replayed) -> Result<bool, Setback> {
+        let Running { program, client, baseline, .. } =
+            self.running.as_mut().ok_or_else(not_running)?;
+        let lessons = &mut self.lessons;
+        for entry in self.entries.clone().map(Index) {
+            let item = self.history.item(entry).map_err(doubt)?;
+            let Some((call, logged)) = self.history.call_at(entry, &item).map_err(doubt)? else {
+                continue;
+            };
+            let is_discarded = self.discarded.covers(&call.request.path);
+            let is_left_out =
+                replayed == Replayed::Reads && is_write(&call.request) && !is_discarded;
+            if is_left_out || lessons.leaves_out(entry, &logged) {
+                continue;
+            }
+            if let Some(pause) = lessons.pause_before(&call) {
+                sleep(pause).await;
+            }
+            if lessons.pacing.has_differed() {
+                program.replay_in_real_time();
+            }
+            client.announce(program, &call).await;
+            // The first announcement gives the files of the start their agreed times.
+            if let (None, Some(folders)) = (&baseline, &self.folders) {
+                *baseline = Some(folders.baseline().map_err(doubt)?);
+            }
+            let answer = client.call_scaled(&call, REPLAY_TIMEOUT_FACTOR).await;
+            let answer = answer.map_err(|error| doubt(format!("at entry {entry}, {error}")))?;
+            lessons.pacing.note_answer(&call, Instant::now());
+            if replayed == Replayed::Reads || is_discarded {
+                continue;
+            }
+            let Some(difference) =
+                lessons.difference(&self.history.rules, (entry, &logged), answer)
+            else {
+                continue;
+            };
+            if replayed == Replayed::Exactly && lessons.shed.on_difference(&difference, &logged) {
+                return Ok(false);
+            }
+            // The program may finish its writes after their responses.
+            lessons.pacing.note_difference(entry);
+            lessons.pause_limit = lessons.pause_limit.max(PAUSE_MAX / 10);
+            if replayed == Replayed::Exactly || difference.loses_write {
+                return Err(doubt(format!("a replay answers entry {entry} differently")));
+            }
+        }
+        Ok(true)
+    }
+}
+
 impl<D: Disk> Stage for Scratch<'_, D> {
     fn has_calls(&self) -> bool {
         self.entries.clone().any(|entry| self.history.call(Index(entry)).is_some())
+    }
+
+    async fn move_switch(&mut self, end: u64) -> Result<(), Setback> {
+        self.stop().await;
+        self.folders = None;
+        ScratchFiles::remove(self.plan).map_err(doubt)?;
+        self.entries.end = end;
+        self.time = self.history.time_before(Index(end)).ok_or_else(|| doubt(UNREADABLE))?;
+        let switch = (Index(end), self.time);
+        self.files = ScratchFiles::new(self.plan, self.last.clone(), switch).map_err(doubt)?;
+        Ok(())
     }
 
     async fn start(&mut self, origin: Origin) -> Result<(), Setback> {
@@ -183,48 +252,8 @@ impl<D: Disk> Stage for Scratch<'_, D> {
     }
 
     async fn replay(&mut self, replayed: Replayed) -> Result<(), Setback> {
-        let Running { program, client, baseline, .. } =
-            self.running.as_mut().ok_or_else(not_running)?;
-        let lessons = &mut self.lessons;
-        for entry in self.entries.clone().map(Index) {
-            let item = self.history.item(entry).map_err(doubt)?;
-            let Some((call, logged)) = self.history.call_at(entry, &item).map_err(doubt)? else {
-                continue;
-            };
-            let is_discarded = self.discarded.covers(&call.request.path);
-            let is_left_out =
-                replayed == Replayed::Reads && is_write(&call.request) && !is_discarded;
-            if is_left_out || lessons.skipped.contains(&entry) {
-                continue;
-            }
-            if let Some(pause) = lessons.pause_before(&call) {
-                sleep(pause).await;
-            }
-            if lessons.pacing.has_differed() {
-                program.replay_in_real_time();
-            }
-            client.announce(program, &call).await;
-            // The first announcement gives the files of the start their agreed times.
-            if let (None, Some(folders)) = (&baseline, &self.folders) {
-                *baseline = Some(folders.baseline().map_err(doubt)?);
-            }
-            let answer = client.call_scaled(&call, REPLAY_TIMEOUT_FACTOR).await;
-            let answer = answer.map_err(|error| doubt(format!("at entry {entry}, {error}")))?;
-            lessons.pacing.note_answer(&call, Instant::now());
-            if replayed == Replayed::Reads || is_discarded {
-                continue;
-            }
-            let Some(difference) =
-                lessons.difference(&self.history.rules, (entry, &logged), answer)
-            else {
-                continue;
-            };
-            // The program may finish its writes after their responses.
-            lessons.pacing.note_difference(entry);
-            lessons.pause_limit = lessons.pause_limit.max(PAUSE_MAX / 10);
-            if replayed == Replayed::Exactly || difference.loses_write {
-                return Err(doubt(format!("a replay answers entry {entry} differently")));
-            }
+        while !self.try_replay(replayed).await? {
+            self.start(Origin::LastState).await?;
         }
         Ok(())
     }

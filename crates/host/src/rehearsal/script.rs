@@ -7,7 +7,7 @@ use super::{
     comparison::{Expectation, Expectations, Observation, UNAVAILABLE},
     judge::Judge,
     kinds::Covered,
-    marks::is_write,
+    marks::{Mark, is_write},
     observer::Observer,
     probes::{Evidence, LoggedCalls, ProbeSource, Sample, is_allowed},
     refusals::{Refusals, RepeatPlan},
@@ -40,15 +40,34 @@ pub(super) struct Change {
     pub(super) obstacle: Option<String>,
 }
 
+/// A passed rehearsal, with what its probes have shown.
+pub(super) struct Passage {
+    pub(super) pass: Pass,
+    /// The probes, and their answers before the restart.
+    pub(super) expected: Expectations,
+    /// The marks that they have shown after it.
+    pub(super) shown: Vec<Mark>,
+}
+
 /// Rehearses a switch after these entries.
 pub(super) async fn rehearse(
     stage: &mut impl Stage,
-    (log, entries): (&impl LoggedCalls, Range<u64>),
+    calls: (&impl LoggedCalls, Range<u64>),
     change: &Change,
 ) -> Verdict {
+    let passage = try_to_pass(stage, calls, change).await;
+    passage.map_or_else(|verdict| verdict, |passage| Verdict::Passed(passage.pass))
+}
+
+/// Like [`rehearse`], but fails with any verdict except a pass.
+pub(super) async fn try_to_pass(
+    stage: &mut impl Stage,
+    (log, entries): (&impl LoggedCalls, Range<u64>),
+    change: &Change,
+) -> Result<Passage, Verdict> {
     let Change { since, discarded, earlier, covered, .. } = change;
     if let Some(obstacle) = &change.obstacle {
-        return without_replay(stage, change, obstacle.clone()).await;
+        return Err(without_replay(stage, change, obstacle.clone()).await);
     }
     let mut survey = Survey::read(log, *since..entries.end, discarded, covered);
     let wanted = survey.choose();
@@ -56,10 +75,9 @@ pub(super) async fn rehearse(
     let mut observer = Observer::new(stage, (log, entries), sample.marks, discarded);
     let expected = match observer.expect(sample.probes).await {
         Ok(expected) => expected,
-        Err(reason) => return without_replay(observer.stage, change, reason).await,
+        Err(reason) => return Err(without_replay(observer.stage, change, reason).await),
     };
-    let mut script = Script { observer, change, expected };
-    script.switch(survey, wanted.repeats).await.map_or_else(|verdict| verdict, Verdict::Passed)
+    Script { observer, change, expected }.switch(survey, wanted.repeats).await
 }
 
 /// Without a replay, the data cannot be checked. A new version must still start.
@@ -79,11 +97,38 @@ async fn without_replay(stage: &mut impl Stage, change: &Change, reason: String)
     }
 }
 
-fn verdict_of(setback: Setback, kind: FaultKind) -> Verdict {
+pub(super) fn verdict_of(setback: Setback, kind: FaultKind) -> Verdict {
     match setback {
         Setback::Doubt(reason) => Verdict::Untested(reason),
         Setback::Failure(text) => Verdict::Failed(Fault::of_program(kind, text)),
     }
+}
+
+/// A file outside the volumes is a cache if the restarted instance has it again, or if reads alone
+/// bring it about. Any other is lost.
+pub(super) async fn check_outside(
+    observer: &mut Observer<'_, impl Stage, impl LoggedCalls>,
+    expected: &[Expectation],
+    mut files: Vec<OutsideFile>,
+) -> Result<(), Verdict> {
+    if !files.is_empty() {
+        observer.stage.keep_missing(&mut files)?;
+    }
+    if files.is_empty() {
+        return Ok(());
+    }
+    observer.stage.start(Origin::LastState).await?;
+    observer.stage.replay(Replayed::Reads).await?;
+    for _pass in 0..2 {
+        let probes = expected.iter().map(|expected| expected.probe.sent());
+        for read in probes.filter(|probe| !is_write(probe)) {
+            observer.ask(read).await?;
+        }
+    }
+    observer.stage.end().await;
+    observer.stage.keep_missing(&mut files)?;
+    let folders = BTreeSet::from_iter(files.into_iter().map(|file| (file.image, file.folder)));
+    if folders.is_empty() { Ok(()) } else { Err(Fault::of_folders(folders).into()) }
 }
 
 struct Script<'a, S, L> {
@@ -95,10 +140,10 @@ struct Script<'a, S, L> {
 impl<'a, S: Stage, L: LoggedCalls> Script<'a, S, L> {
     /// `new_repeats` are those of the survey's new kinds.
     async fn switch(
-        &mut self,
+        mut self,
         survey: Survey,
         new_repeats: Vec<ProbeSource>,
-    ) -> Result<Pass, Verdict> {
+    ) -> Result<Passage, Verdict> {
         let saved = self.observer.stage.save().await;
         let changed = saved.map_err(|setback| verdict_of(setback, FaultKind::NotSaved))?;
         let after = self.observer.observe(Origin::Saved(Side::New), &self.expected).await;
@@ -130,7 +175,9 @@ impl<'a, S: Stage, L: LoggedCalls> Script<'a, S, L> {
             refused_again: refusals.refused_again,
         });
         kinds.extend(changed.kinds);
-        Ok(Pass { requests, notes, covers_evidence, kinds })
+        let shown = after.marks.iter().map(|word| self.observer.marks.0[word]).collect();
+        let pass = Pass { requests, notes, covers_evidence, kinds };
+        Ok(Passage { pass, expected: self.expected, shown })
     }
 
     fn judge(&mut self) -> Judge<'_, 'a, S, L> {
@@ -170,31 +217,14 @@ impl<'a, S: Stage, L: LoggedCalls> Script<'a, S, L> {
         marks.into_iter().map(|word| self.observer.marks.0[word].field).collect()
     }
 
-    /// A file outside the volumes is a cache if the restarted instance has it again, or if reads
-    /// alone bring it about. Any other is lost.
-    async fn check_outside(&mut self, mut files: Vec<OutsideFile>) -> Result<(), Verdict> {
-        if !files.is_empty() {
-            // A probe may be the very upload.
-            if let Some(reads) = self.expected.without_writes() {
-                self.observer.observe(Origin::Saved(Side::New), &reads).await?;
-            }
-            self.observer.stage.keep_missing(&mut files)?;
+    async fn check_outside(&mut self, files: Vec<OutsideFile>) -> Result<(), Verdict> {
+        // A probe may be the very upload.
+        if !files.is_empty()
+            && let Some(reads) = self.expected.without_writes()
+        {
+            self.observer.observe(Origin::Saved(Side::New), &reads).await?;
         }
-        if files.is_empty() {
-            return Ok(());
-        }
-        self.observer.stage.start(Origin::LastState).await?;
-        self.observer.stage.replay(Replayed::Reads).await?;
-        for _pass in 0..2 {
-            let probes = self.expected.all.iter().map(|expected| expected.probe.sent());
-            for read in probes.filter(|probe| !is_write(probe)) {
-                self.observer.ask(read).await?;
-            }
-        }
-        self.observer.stage.end().await;
-        self.observer.stage.keep_missing(&mut files)?;
-        let folders = BTreeSet::from_iter(files.into_iter().map(|file| (file.image, file.folder)));
-        if folders.is_empty() { Ok(()) } else { Err(Fault::of_folders(folders).into()) }
+        check_outside(&mut self.observer, &self.expected.all, files).await
     }
 
     /// Besides the repeats, it sends the probes that were refused before the switch.

@@ -85,6 +85,9 @@ pub(super) trait Stage {
     /// of its files.
     fn has_calls(&self) -> bool;
 
+    /// Forgets all instances and saved files, and puts the switch before another entry.
+    async fn move_switch(&mut self, end: u64) -> Result<(), Setback>;
+
     async fn start(&mut self, origin: Origin) -> Result<(), Setback>;
 
     async fn replay(&mut self, replayed: Replayed) -> Result<(), Setback>;

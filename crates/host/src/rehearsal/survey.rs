@@ -20,6 +20,8 @@ use std::{
 /// Only replicas send requests to the paths below this one.
 const OWN_PATHS: &str = "/.well-known/quorate/";
 
+const LOCKED: u16 = 423;
+
 /// How many probes, and how many repeats, one rehearsal adds for new kinds.
 const REQUESTS_MAX: usize = 64;
 
@@ -113,6 +115,21 @@ impl Survey {
         let changes_data = |kind: &Kind| !matches!(kind.sort, Sort::Read | Sort::Shown);
         let mut later = self.new_kinds.iter().filter(|(_kind, example)| example.first >= entry);
         later.find(|(kind, _example)| changes_data(kind)).map(|(kind, _example)| kind)
+    }
+
+    /// Returns a new kind that no entry before this one has, and whose data a restart may have
+    /// dropped: a write without a mark among those that are `shown`, or a lock.
+    pub(super) fn unshown_kind_from(&self, entry: u64, shown: &[Mark]) -> Option<&Kind> {
+        let is_unshown = |(kind, example): &(&Kind, &Example)| match kind.sort {
+            _ if example.first < entry => false,
+            Sort::Write(_) | Sort::Field => shown.iter().all(|mark| mark.entry != example.entry),
+            Sort::Written | Sort::Shown => {
+                !example.marks.iter().any(|(_word, mark)| shown.contains(mark))
+            }
+            Sort::Attempts(_) | Sort::Refusal(_, LOCKED | TOO_MANY_REQUESTS) => true,
+            Sort::Refusal(..) | Sort::Read | Sort::File | Sort::Deletion => false,
+        };
+        self.new_kinds.iter().find(is_unshown).map(|(kind, _example)| kind)
     }
 
     /// Keeps the new kinds that fit into one rehearsal. Returns what its sample needs for them.

@@ -4,6 +4,7 @@ mod cases;
 mod coverage;
 mod files;
 mod locks;
+mod outages;
 mod program;
 
 use super::probes::LoggedCalls;

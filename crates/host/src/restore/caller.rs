@@ -133,6 +133,7 @@ impl Caller {
                     && self.layer2.is_none()
                 {
                     program.mark_called();
+                    locked(&self.metrics.first.failed_calls).on_answer(call.index);
                 }
                 self.metrics.disk.check_after().and(Ok(answer))
             }

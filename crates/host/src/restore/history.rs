@@ -6,7 +6,7 @@ use quorate_proof::Entry;
 use quorate_replica::{
     ExecutionRules, entries::is_stripped, execute, instance::CallLog, was_called,
 };
-use quorate_types::{Call, Exchange, Index, LogItem};
+use quorate_types::{Call, Exchange, Index, LogItem, UnixMillis};
 use std::sync::Arc;
 
 /// The calls that the instances have executed, read from the log.
@@ -24,6 +24,12 @@ impl<D: Disk> CallHistory<D> {
         let item = self.reader.item(index).map_err(|error| StateLoss::Log(error.to_string()))?;
         let item = item.ok_or_else(|| StateLoss::Log("the entry is missing".to_owned()))?;
         if is_stripped(&item) { Err(StateLoss::Pruned(index)) } else { Ok(item) }
+    }
+
+    /// Returns the time of the entry before this one.
+    pub(crate) fn time_before(&self, end: Index) -> Option<UnixMillis> {
+        let item = self.reader.item(Index(end.0.checked_sub(1)?)).ok()??;
+        Entry::parse(&item.entry).ok().map(|entry| entry.time)
     }
 
     /// Returns the call that the instances executed for an entry, if any, and its logged exchange.

@@ -13,7 +13,7 @@ use crate::{
     call::instance::REPLAY_TIMEOUT_FACTOR,
     status::{
         metrics::{InstanceMetrics, InstanceState},
-        state_loss::StateLoss,
+        state_loss::{REPLAY_SKIPS, StateLoss},
     },
 };
 use quorate_ledger::Disk;
@@ -21,9 +21,11 @@ use quorate_replica::{
     difference::{Difference, Parts},
     differing_answer,
     instance::{CallFailure, CallLog as _, InstanceTracker, ReplayOrigin, is_read_only},
+    shed::{INTERNAL_ERROR, Treatment, is_shed},
 };
 use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index};
+use tracing::warn;
 
 /// One attempt, with the parts of the restorer that it needs.
 pub(super) struct Replay<'a, D> {
@@ -36,15 +38,22 @@ pub(super) struct Replay<'a, D> {
     pub(super) fetch_wait: &'a mut FetchWait,
     pub(super) crashing: &'a mut CrashingRequests,
     pub(super) metrics: &'a InstanceMetrics,
+    /// The refused requests whose answers it has not compared.
+    pub(super) shed: Vec<Index>,
 }
 
 impl<D: Disk> Replay<'_, D> {
     /// Succeeds only if every answer matches, or a quorum of operators has accepted its difference.
     pub(super) async fn run(mut self) -> Result<(), StateLoss> {
-        match self.next_difference().await? {
-            Some((difference, logged)) => Err(self.reject(difference, &logged).await),
-            None => Ok(()),
+        if let Some((difference, logged)) = self.next_difference().await? {
+            return Err(self.reject(difference, &logged).await);
         }
+        if let Some(first) = self.shed.first() {
+            locked(&self.metrics.first.lessons).shed.on_match();
+            let count = self.shed.len();
+            warn!(%first, count, code = REPLAY_SKIPS, "the replay has passed over refusals");
+        }
+        Ok(())
     }
 
     /// Replays the log up to and including the next entry with a difference that is not accepted.
@@ -89,6 +98,13 @@ impl<D: Disk> Replay<'_, D> {
     ) -> Result<Option<Difference>, StateLoss> {
         let index = call.index;
         let is_read = is_read_only(&call.request);
+        let treatment = locked(&self.metrics.first.lessons).shed.treatment(index, logged);
+        if treatment != Treatment::Compared {
+            self.note_shed(index, logged)?;
+        }
+        if treatment == Treatment::LeftOut {
+            return Ok(None);
+        }
         if self.crashing.is_skipped(index) {
             if is_read {
                 self.note_passed(index, None);
@@ -103,6 +119,9 @@ impl<D: Disk> Replay<'_, D> {
         self.kind.set_live(false).await;
         let target = Target { kind: self.kind, tracker: self.tracker, history: self.history };
         let difference = match self.caller.execute(call, REPLAY_TIMEOUT_FACTOR, target).await {
+            Ok(_) if treatment == Treatment::Tolerated => {
+                return self.caller.check_room().map(|()| None);
+            }
             Ok(answer) => match differing_answer(&self.history.rules, answer, logged) {
                 Some(answer) => {
                     let mut difference = Difference::between(index, logged, &answer);
@@ -137,7 +156,9 @@ impl<D: Disk> Replay<'_, D> {
         // This comes first, because an acceptance must not cover a write that found no room.
         self.caller.check_room()?;
         if !self.review.is_accepted(index, logged, difference.parts, self.history).await {
-            locked(&self.metrics.first.lessons).pacing.note_difference(index);
+            if !is_shed(&difference, logged) {
+                locked(&self.metrics.first.lessons).pacing.note_difference(index);
+            }
             return Ok(Some(difference));
         }
         self.keep_served_files(index, difference.loses_write)?;
@@ -168,6 +189,17 @@ impl<D: Disk> Replay<'_, D> {
             Some(parts) => _ = lessons.accepted.insert(index, parts),
             None => _ = lessons.skipped.insert(index),
         }
+    }
+
+    /// A 500 may report the duplicate of a write, which a program that was not ready has dropped.
+    fn note_shed(&mut self, index: Index, logged: &Exchange) -> Result<(), StateLoss> {
+        if logged.response.status == INTERNAL_ERROR {
+            self.check_may_skip(index)?;
+            let mut lessons = locked(&self.metrics.first.lessons);
+            lessons.wait = lessons.wait.max(self.review.wait());
+        }
+        self.shed.push(index);
+        Ok(())
     }
 
     /// Lets a restore skip an entry only if the program was given the maximum start-up time.
@@ -203,6 +235,12 @@ impl<D: Disk> Replay<'_, D> {
     async fn reject(&mut self, first: Difference, logged: &Exchange) -> StateLoss {
         if self.origin == ReplayOrigin::Lagging {
             return StateLoss::DiffersAfterLag(Box::new(first));
+        }
+        // With a layer 2, an entry is a batch.
+        if self.caller.layer2.is_none()
+            && locked(&self.metrics.first.lessons).shed.on_difference(&first, logged)
+        {
+            return StateLoss::Shed(first.entry);
         }
         match &mut self.kind {
             InstanceKind::Program(program) => program.schedule.checks.on_difference(),

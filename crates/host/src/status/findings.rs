@@ -186,6 +186,7 @@ mod tests {
             summary: String::new(),
             detail: String::new(),
             loses_write,
+            status: None,
         };
         let mut later = LaterDifferences::default();
         [true, false].into_iter().for_each(|is_lost| later.add(write(is_lost)));

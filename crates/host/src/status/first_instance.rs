@@ -1,11 +1,15 @@
 //! What the first instance tells the read instance and rehearsals, which copy its starts.
 
-use super::pacing::{PAUSE_MAX, Pacing};
+use super::{
+    failed_calls::FailedCalls,
+    pacing::{PAUSE_MAX, Pacing},
+};
 use crate::program::{ProgramPlan, states::StartPoint};
 use quorate_replica::{
     ExecutionRules,
     difference::{Difference, Parts},
     differing_answer,
+    shed::{ShedRequests, Treatment},
 };
 use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Response};
@@ -32,6 +36,7 @@ pub(crate) struct FirstInstance {
     /// How often the read instance has answered a logged request differently after a read.
     pub(crate) differences: AtomicU8,
     pub(crate) lessons: Mutex<ReplayLessons>,
+    pub(crate) failed_calls: Mutex<FailedCalls>,
 }
 
 /// What replays from the current start have needed.
@@ -46,7 +51,9 @@ pub(crate) struct ReplayLessons {
     pub(crate) accepted: BTreeMap<Index, Parts>,
     /// The entries that the first instance did not execute, because they crash it.
     pub(crate) skipped: BTreeSet<Index>,
-    /// How long it waited after its start. Both kinds of entry could hide that it was not ready.
+    /// The requests that the program has turned away. Any instance may be the first to meet one.
+    pub(crate) shed: ShedRequests,
+    /// How long it waited after its start. All these entries could hide that it was not ready.
     pub(crate) wait: Duration,
 }
 
@@ -55,14 +62,22 @@ impl ReplayLessons {
         self.pacing.pause_before(call, self.pause_limit, Instant::now())
     }
 
+    /// Returns whether a replay does not execute an entry.
+    pub(crate) fn leaves_out(&self, entry: Index, logged: &Exchange) -> bool {
+        self.skipped.contains(&entry) || self.shed.treatment(entry, logged) == Treatment::LeftOut
+    }
+
     /// Returns how an answer of a replay differs from the logged one, unless operators have
-    /// accepted that.
+    /// accepted that, or the request was turned away.
     pub(crate) fn difference(
         &self,
         rules: &ExecutionRules,
         (entry, logged): (Index, &Exchange),
         answer: Response,
     ) -> Option<Difference> {
+        if self.shed.treatment(entry, logged) == Treatment::Tolerated {
+            return None;
+        }
         let answer = differing_answer(rules, answer, logged)?;
         let difference = Difference::between(entry, logged, &answer);
         let is_accepted = |accepted: &Parts| accepted.contains(difference.parts);
@@ -88,6 +103,7 @@ impl FirstInstance {
             Some(Arc::new(Start { plan: plan.clone(), point: point.clone(), replacements }));
         if self.state.borrow().0 != start {
             *locked(&self.lessons) = ReplayLessons::default();
+            *locked(&self.failed_calls) = FailedCalls::default();
             self.state.send_replace((start, point.next.0));
         }
     }

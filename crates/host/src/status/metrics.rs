@@ -2,6 +2,7 @@
 
 use super::{
     dump_status::DumpStatus,
+    failed_calls::FailedCalls,
     findings::ReplayFindings,
     first_instance::FirstInstance,
     progress::ReplayProgress,
@@ -169,6 +170,11 @@ impl InstanceMetrics {
     /// Returns the first entry after the program's last switch, and the version since then.
     pub fn last_start(&self) -> Option<(Index, Digest)> {
         self.first.state.borrow().0.as_ref().map(|start| (start.point.next, start.point.version))
+    }
+
+    /// Returns the clients' requests at which the program has failed since its last switch.
+    pub fn failed_calls(&self) -> FailedCalls {
+        *locked(&self.first.failed_calls)
     }
 
     /// Returns whether the program has got a call since it started.

@@ -21,6 +21,9 @@ pub const DEPLOY_MISSING: &str = "deploy-missing";
 /// The error code for an instance that answers a replayed request differently from the log.
 pub(crate) const REPLAY_DIFFERS: &str = "replay-differs";
 
+/// The code for a replay that passes over requests which the program has turned away.
+pub(crate) const REPLAY_SKIPS: &str = "replay-skips";
+
 /// The reason why the instance's state is unknown.
 #[derive(Clone, Debug, Error)]
 pub(crate) enum StateLoss {
@@ -51,6 +54,9 @@ pub(crate) enum StateLoss {
     /// The replay would skip an entry, but the instance may not have been ready.
     #[error("skipping entry {0} could hide a lost write: the replay waits `start_timeout_ms`")]
     MaybeUnready(Index),
+    /// The replay has differed at or after a request that the program had turned away.
+    #[error("entry {0} differs at or after a request that the program once turned away")]
+    Shed(Index),
     /// A later state was fetched, its own state was damaged, or its epoch became known.
     #[error("the instance restarts from another state, or in a new epoch")]
     Superseded,
@@ -145,6 +151,7 @@ impl StateLoss {
             Self::Replaced => "copy-replaced",
             Self::Differs | Self::DiffersAfterLag(_) => "copy-differs",
             Self::ReplayDiffers(_) => REPLAY_DIFFERS,
+            Self::Shed(_) => REPLAY_SKIPS,
             Self::ExecutedAlone => "copies-silent",
             Self::Call { error, .. } => error.code(),
             Self::DiskFull | Self::NoRoom(_) => "disk-full",

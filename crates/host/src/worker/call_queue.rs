@@ -1,8 +1,8 @@
 //! Holds the calls that wait for the instance, and passes their answers to the driver.
 
 use super::DriverGone;
-use crate::restore::AnswerCallback;
-use quorate_replica::instance::Hint;
+use crate::restore::{AnswerCallback, ReturnCallback};
+use quorate_replica::instance::{Hint, Return};
 use quorate_types::{Call, Response, Slot};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -20,6 +20,8 @@ pub(crate) enum Work {
     Call { slot: Slot, calls: Arc<Vec<Call>> },
     /// The instance may execute these calls before they come.
     CallAhead(Hint),
+    /// A returning instance has partners for a slot, or will get none.
+    Resume { slot: Slot, may_execute: bool },
     /// The replicas agreed on a slot. `kept_up` says whether the instance gave the agreed answers.
     Agreed { slot: Slot, kept_up: bool },
     /// The log has grown.
@@ -37,18 +39,42 @@ pub(crate) struct CallQueue {
     /// The latest agreement. Earlier ones can be read from the log.
     agreed: Option<(Slot, bool)>,
     is_disk_lost: bool,
+    /// Whether calls have waited until their deadline.
+    pub(crate) has_expired: bool,
     on_answers: AnswerCallback,
+    on_return: ReturnCallback,
 }
 
 struct PendingCalls {
     slot: Slot,
     calls: Arc<Vec<Call>>,
     deadline: Instant,
+    partners: PartnerSearch,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum PartnerSearch {
+    NotBegun,
+    Running,
+    Successful,
 }
 
 impl CallQueue {
-    pub(crate) fn new(work: Receiver<Work>, on_answers: AnswerCallback) -> Self {
-        Self { work, pending: None, hint: None, agreed: None, is_disk_lost: false, on_answers }
+    pub(crate) fn new(
+        work: Receiver<Work>,
+        on_answers: AnswerCallback,
+        on_return: ReturnCallback,
+    ) -> Self {
+        Self {
+            work,
+            pending: None,
+            hint: None,
+            agreed: None,
+            is_disk_lost: false,
+            has_expired: false,
+            on_answers,
+            on_return,
+        }
     }
 
     /// Waits for the driver's next message.
@@ -72,6 +98,7 @@ impl CallQueue {
             next = self.next() => return next,
             () = sleep_until(deadline) => self.give_up(),
         }
+        self.has_expired = true;
         Ok(())
     }
 
@@ -88,8 +115,16 @@ impl CallQueue {
                 // The replicas agreed on the previous slot without this instance.
                 self.give_up();
                 self.hint = None;
-                self.pending =
-                    Some(PendingCalls { slot, calls, deadline: Instant::now() + CALL_WAIT_MAX });
+                let deadline = Instant::now() + CALL_WAIT_MAX;
+                let partners = PartnerSearch::NotBegun;
+                self.pending = Some(PendingCalls { slot, calls, deadline, partners });
+            }
+            Work::Resume { slot, may_execute } => {
+                match self.pending.as_mut().filter(|pending| pending.slot == slot) {
+                    Some(pending) if may_execute => pending.partners = PartnerSearch::Successful,
+                    Some(_) => self.give_up(),
+                    None => {}
+                }
             }
             Work::CallAhead(hint) => self.hint = Some(hint),
             Work::Agreed { slot, kept_up } => self.agreed = Some((slot, kept_up)),
@@ -114,6 +149,21 @@ impl CallQueue {
 
     pub(crate) fn pending(&self) -> Option<(Slot, &[Call])> {
         self.pending.as_ref().map(|pending| (pending.slot, &pending.calls[..]))
+    }
+
+    /// Returns whether calls are pending, for which the replica has not found partners.
+    pub(crate) fn lacks_partners(&self) -> bool {
+        self.pending.as_ref().is_some_and(|it| it.partners != PartnerSearch::Successful)
+    }
+
+    /// Asks the replica for partners, once for each slot.
+    pub(crate) fn look_for_partners(&mut self, announce: impl FnOnce(Slot) -> Return) {
+        if let Some(pending) = &mut self.pending
+            && pending.partners == PartnerSearch::NotBegun
+        {
+            pending.partners = PartnerSearch::Running;
+            (self.on_return)(announce(pending.slot));
+        }
     }
 
     /// Returns the first pending call.

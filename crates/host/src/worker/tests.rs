@@ -7,6 +7,7 @@ use crate::{
 use quorate_client::{Endpoint, Url};
 use quorate_ledger::{Log, MemoryDisk, Owner};
 use quorate_proof::{Coverage, Entry, EntryKind, with_defaults};
+use quorate_replica::instance::Return;
 use quorate_types::{
     Chain, Digest, Epoch, Exchange, Index, LogItem, ReplicaId, Request, Response, Salt, UnixMillis,
 };
@@ -21,6 +22,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 mod ahead;
 mod differences;
+mod returning;
+mod shed;
 mod snapshots;
 
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
@@ -33,6 +36,7 @@ struct Fixture {
     log: Log<MemoryDisk>,
     host: Host,
     answers: UnboundedReceiver<(Slot, Vec<Option<Response>>)>,
+    returns: UnboundedReceiver<Return>,
     data: tempfile::TempDir,
 }
 
@@ -142,6 +146,7 @@ impl Fixture {
             hardening: quorate_proof::Hardening::V1,
         };
         let (sender, answers) = unbounded_channel();
+        let (returned, returns) = unbounded_channel();
         for (index, (path, response)) in (1..).zip(history) {
             log.append(&[item(index, Some((path, response.clone())))]).unwrap();
         }
@@ -159,8 +164,9 @@ impl Fixture {
             on_answers: Arc::new(move |slot, answers| {
                 let _ = sender.send((slot, answers));
             }),
+            on_return: Arc::new(move |back| _ = returned.send(back)),
         });
-        Self { log, host: host.unwrap(), answers, data }
+        Self { log, host: host.unwrap(), answers, returns, data }
     }
 
     fn record(&mut self, path: &str, response: Response) {
@@ -168,11 +174,16 @@ impl Fixture {
         self.log.append(&[item(index, Some((path, response)))]).unwrap();
     }
 
-    /// Sends these calls, and returns the bodies of their answers.
+    /// Sends these calls, and returns the bodies of their answers. The instance finds partners.
     async fn call(&mut self, slot: u64, calls: &[(u64, &str)]) -> Vec<Option<String>> {
         let calls = calls.iter().map(|(index, path)| self::call(*index, path)).collect();
         self.host.call(Slot(slot), Arc::new(calls));
-        let (answered, answers) = self.answers.recv().await.unwrap();
+        let (answered, answers) = loop {
+            tokio::select! {
+                answered = self.answers.recv() => break answered.unwrap(),
+                back = self.returns.recv() => self.host.resume(back.unwrap().slot, true),
+            }
+        };
         assert_eq!(answered, Slot(slot));
         let body = |it: Response| String::from_utf8(it.body.to_vec()).unwrap();
         answers.into_iter().map(|answer| answer.map(body)).collect()

@@ -40,6 +40,12 @@ use std::{
 /// More slots than a forced request waits.
 const SLOTS_MAX: usize = 200;
 
+/// What a host tells its replica.
+enum Notice {
+    Answered(Vec<Option<Response>>),
+    Returned(Slot),
+}
+
 pub(crate) struct Replica {
     host: Host,
     pub(crate) site: Site,
@@ -49,7 +55,7 @@ pub(crate) struct Replica {
     log: Log<MemoryDisk>,
     /// The logged items, each of which is a slot.
     items: Vec<LogItem>,
-    answers: Receiver<Vec<Option<Response>>>,
+    notices: Receiver<Notice>,
     records: u64,
 }
 
@@ -122,7 +128,8 @@ impl Replica {
         let owner = Owner { chain: chain(), replica: ReplicaId(0) };
         let mut log = Log::open(MemoryDisk::new(), owner).unwrap().log;
         log.append(&items).unwrap();
-        let (sender, answers) = channel();
+        let (sender, notices) = channel();
+        let returns = sender.clone();
         let wait_max = Duration::from_millis(200);
         let data_dir = site.path("data");
         let host = Host::start(HostParts {
@@ -141,10 +148,11 @@ impl Replica {
             },
             read_routes: Vec::new(),
             is_at_genesis: items.len() == 1,
-            on_answers: Arc::new(move |_, answers| _ = sender.send(answers)),
+            on_answers: Arc::new(move |_, answers| _ = sender.send(Notice::Answered(answers))),
+            on_return: Arc::new(move |back| _ = returns.send(Notice::Returned(back.slot))),
         });
         let host = host.unwrap();
-        Self { host, site, switch_time: GENESIS, policy, log, items, answers, records: 0 }
+        Self { host, site, switch_time: GENESIS, policy, log, items, notices, records: 0 }
     }
 
     fn append(&mut self, request: Arc<Request>, response: Response) {
@@ -162,7 +170,12 @@ impl Replica {
         let time = time_of(index.0);
         let seed = seed(&chain(), index, &request);
         self.host.call(slot, Arc::new(vec![Call { index, time, seed, request: request.clone() }]));
-        let answer = self.answers.recv_timeout(TIMEOUT).unwrap().remove(0);
+        let answer = loop {
+            match self.notices.recv_timeout(TIMEOUT).unwrap() {
+                Notice::Answered(mut answers) => break answers.remove(0),
+                Notice::Returned(slot) => self.host.resume(slot, true),
+            }
+        };
         let detail = "too few of the service's instances answered; the request counts as not \
                       executed";
         let silent = Response::problem(502, "copies-silent", detail);

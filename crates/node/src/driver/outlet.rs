@@ -69,6 +69,11 @@ pub(crate) enum Action {
     },
     /// Let the instance execute the next slot's calls early.
     CallAhead(Hint),
+    /// End the wait of a returning instance for partners.
+    Resume {
+        slot: Slot,
+        may_execute: bool,
+    },
     /// Have the read instance answer reads, after this many log entries.
     ReadCalls {
         id: u64,
@@ -245,6 +250,9 @@ impl barrier::Outlet<Action> for Outlet {
             }
             Action::Call { slot, calls } => self.with_host(|host| host.call(slot, calls)),
             Action::CallAhead(hint) => self.with_host(|host| host.call_ahead(hint)),
+            Action::Resume { slot, may_execute } => {
+                self.with_host(|host| host.resume(slot, may_execute))
+            }
             Action::ReadCalls { id, size, calls } => self.read_instance.read(id, size, calls),
             Action::Voting => self.mark_voted(),
             Action::DiskLost => self.with_host(Host::on_disk_lost),

@@ -133,6 +133,7 @@ impl Driver {
                     Notice::CometBft(notice) => self.handle_cometbft(notice),
                     Notice::Ordering(policy) => self.parts.verifier.set_ordering(*policy),
                     Notice::GroupRecord(record) => self.handle_record(record),
+                    Notice::Returned(back) => self.feed(Input::Returned(back)),
                     Notice::Answered { slot, answers } => {
                         self.feed(Input::Answered { slot, answers });
                     }
@@ -405,6 +406,7 @@ impl Driver {
             Effect::ReadCalls { id, size, calls } => Action::ReadCalls { id, size, calls },
             Effect::Call { slot, calls } => Action::Call { slot, calls },
             Effect::CallAhead(hint) => Action::CallAhead(hint),
+            Effect::Resume { slot, may_execute } => Action::Resume { slot, may_execute },
             Effect::Agreed { slot, matched } => {
                 let kept_up = matched.into_iter().all(|is_match| is_match);
                 let agreed = Action::Agreed { slot, kept_up };

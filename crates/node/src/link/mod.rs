@@ -121,6 +121,11 @@ pub(crate) trait Receive: Send + Sync + 'static {
         false
     }
 
+    /// Whether a frame would close a link of the previous release.
+    fn is_new(_frame: &[u8]) -> bool {
+        false
+    }
+
     /// Reports how long a TLS handshake with a peer took, which is at least one round trip.
     fn round_trip(&self, _peer: ReplicaId, _time: Duration) {}
 }
@@ -132,6 +137,7 @@ pub(crate) struct Links {
     learners: Learners,
     admitted: watch::Sender<Vec<Peer>>,
     is_bulk: fn(&[u8]) -> bool,
+    is_new: fn(&[u8]) -> bool,
     blocked: Blocked,
 }
 
@@ -140,6 +146,8 @@ struct Outgoing {
     queue: SendQueue,
     bulk: SendQueue,
     up: AtomicBool,
+    /// Whether the last handshake has shown that the peer reads this release's frames.
+    reads_new_frames: AtomicBool,
     directions: Directions,
     sent_bytes: AtomicU64,
     /// The difference in policy or settings that prevents the link, if any.
@@ -201,7 +209,14 @@ impl Links {
             Dialler::Replica(replica) => incoming.begin(replica, accepted),
             Dialler::Sequencer(number) => sequencers[usize::from(number)].begin(accepted),
         }));
-        Ok(Self { peers: links.into(), learners, admitted, is_bulk: R::is_bulk, blocked })
+        Ok(Self {
+            peers: links.into(),
+            learners,
+            admitted,
+            is_bulk: R::is_bulk,
+            is_new: R::is_new,
+            blocked,
+        })
     }
 
     /// Queues a frame for a peer. Never waits; see [`SendQueue`].
@@ -212,6 +227,9 @@ impl Links {
         }
         let is_bulk = (self.is_bulk)(&bytes);
         if let Some(Some(peer)) = self.peers.get(to.position()) {
+            if !peer.reads_new_frames.load(Relaxed) && (self.is_new)(&bytes) {
+                return;
+            }
             if peer.up.load(Relaxed) {
                 peer.sent_bytes.fetch_add(bytes.len() as u64, Relaxed);
             }
@@ -279,6 +297,7 @@ impl<R: Receive> LinkStarter<R> {
             queue: SendQueue::new(),
             bulk: SendQueue::new(),
             up,
+            reads_new_frames: AtomicBool::new(false),
             directions,
             sent_bytes,
             mismatch,
@@ -335,6 +354,7 @@ async fn keep_dialling(
                 receive.round_trip(peer.id, round_trip);
                 info!(peer = %peer.id, address = peer.address, "link up");
                 *locked(&outgoing.mismatch) = None;
+                outgoing.reads_new_frames.store(!tls::has_previous_release(&link), Relaxed);
                 set_up(true);
                 let _open = outgoing.directions.open(Direction::Outgoing, peer.id, &receive);
                 backoff = BACKOFF.0;

@@ -26,6 +26,10 @@ impl Receive for Collect {
         frame == b"bulk"
     }
 
+    fn is_new(frame: &[u8]) -> bool {
+        frame == b"new"
+    }
+
     fn link(&self, _peer: ReplicaId, _up: bool) {}
 }
 
@@ -69,10 +73,14 @@ async fn silent_address() -> String {
 }
 
 fn node(listener: TcpListener, chain: Chain, key: &SecretKey, peers: &[Peer]) -> Node {
-    let (sender, received) = channel(1024);
     let identity = Identity::new(chain, &POLICY, SharedSettings::default(), key).unwrap();
+    node_with(listener, &identity, peers)
+}
+
+fn node_with(listener: TcpListener, identity: &Identity, peers: &[Peer]) -> Node {
+    let (sender, received) = channel(1024);
     let receive = Arc::new(Collect(sender));
-    let links = Links::start(listener, &identity, peers, Vec::new(), receive).unwrap();
+    let links = Links::start(listener, identity, peers, Vec::new(), receive).unwrap();
     Node { links, received }
 }
 
@@ -86,6 +94,24 @@ async fn pair() -> (Node, Node) {
     let a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
     let b = node(b, ours(), &key(1), &[peer(0, &at_a, &key(0))]);
     (a, b)
+}
+
+#[tokio::test]
+async fn only_a_peer_of_this_release_gets_its_new_frames() {
+    for (is_previous, expected) in [(false, "new"), (true, "last")] {
+        let (a, at_a) = listener().await;
+        let (b, at_b) = listener().await;
+        let a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
+        let identity = Identity::new(ours(), &POLICY, SharedSettings::default(), &key(1)).unwrap();
+        let identity = if is_previous { identity.of_previous_release() } else { identity };
+        let mut b = node_with(b, &identity, &[peer(0, &at_a, &key(0))]);
+        a.links.send(ReplicaId(1), Bytes::from_static(b"first"));
+        b.expect().await;
+        for frame in ["new", "last"] {
+            a.links.send(ReplicaId(1), frame.into());
+        }
+        assert_eq!(b.expect().await.1, expected);
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@
 //! second connection has another suffix. Then both sides compare their [`settings`], including the
 //! digest of the policy that entry 0 of the log names.
 //!
-//! There is one name, so no peer can claim a release that needs other treatment (rule
+//! A first connection offers two names. The older one only keeps new messages from that peer (rule
 //! `claims-stay-local`).
 //!
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
@@ -55,8 +55,11 @@ const LINK_VERSION: u32 = 4;
 /// The version of the protocol on the links of sequencers.
 const SEQUENCER_LINK_VERSION: u32 = 1;
 
-/// The suffix of a peer's first connection. The previous release needs it byte for byte.
-const FIRST: &str = "/versions/queues/members/reads/bare-keys/settings";
+/// The suffix of a peer's first connection.
+const FIRST: &str = "/ready/settings";
+
+/// The same for the previous release, which needs it byte for byte.
+const PREVIOUS_FIRST: &str = "/versions/queues/members/reads/bare-keys/settings";
 
 /// The suffix of a peer's second connection.
 const BULK: &str = "/bulk/settings";
@@ -123,7 +126,7 @@ struct LinkProtocol {
 
 impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
-        let offered = vec![replica_name(chain, FIRST)];
+        let offered = vec![replica_name(chain, FIRST), replica_name(chain, PREVIOUS_FIRST)];
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
         Self { offered, settings: Arc::new(settings), compared: Compared::All, epochs: None }
     }
@@ -369,6 +372,11 @@ pub(super) fn is_for_bulk(link: &server::TlsStream<TcpStream>) -> bool {
     link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(BULK.as_bytes()))
 }
 
+/// Whether the dialled peer runs the previous release.
+pub(super) fn has_previous_release(link: &client::TlsStream<TcpStream>) -> bool {
+    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(PREVIOUS_FIRST.as_bytes()))
+}
+
 fn spki(key: &PublicKey) -> Vec<u8> {
     [&SPKI_PREFIX[..], &key.0].concat()
 }
@@ -473,6 +481,12 @@ mod fixtures {
             let mut identity = Self::new(chain, policy, settings, key).expect("a key");
             identity.protocol.offered = vec![replica_name(chain, "/settings")];
             identity
+        }
+
+        /// Offers only the name of the previous release.
+        pub(crate) fn of_previous_release(mut self) -> Self {
+            self.protocol.offered = vec![replica_name(self.chain, PREVIOUS_FIRST)];
+            self
         }
 
         /// Creates an identity that names no protocol in its handshakes.

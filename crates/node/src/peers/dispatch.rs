@@ -56,6 +56,10 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
         carrier::is_piece(frame) || StateMessage::is_part(frame) || VersionMessage::is_part(frame)
     }
 
+    fn is_new(frame: &[u8]) -> bool {
+        quorate_replica::message::is_ready(frame)
+    }
+
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
         if self.carrier.receive(from, &bytes)
             || self.secret.as_ref().is_some_and(|it| it.receive(from, &bytes))

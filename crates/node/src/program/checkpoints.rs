@@ -1,12 +1,12 @@
 //! Rehearses the program's checkpoints, and votes for them ([`CheckpointVote`]).
 //!
-//! A replica rehearses when the log has passed the interval, when an erasure needs a checkpoint, or
-//! when f + 1 members have voted. It votes unless it has a [`Hold`] or a doubt. In doubt it
-//! follows f + 1 others, of which one is correct and has evidence. So does a replica whose instance
-//! is broken, because a checkpoint is what repairs it.
+//! A replica rehearses when the log has passed the interval, when an erasure needs a checkpoint,
+//! when its program keeps failing, or when f + 1 members have voted. It votes unless it has a
+//! [`Hold`] or a doubt. In doubt it follows f + 1 others, of which one is correct and has evidence.
+//! So does a replica whose instance is broken, because a checkpoint is what repairs it.
 //!
 //! Once rehearsals have taken their share of the time, a checkpoint in which nothing is new gets
-//! the vote without one.
+//! the vote without one. That never holds in an outage, when a program may be unable to save.
 //!
 //! A dump has its own interval and its own hold, and is always rehearsed. It counts only once a
 //! call follows it, so a quiet replica orders one. If it fails before that call, the replica votes
@@ -115,6 +115,10 @@ impl Voter<'_> {
         let has_deadline = self.node.config.file().log.erase_after_days.is_some();
         let has_task = round.plain.interval > 0 && (round.needs_votes || has_deadline);
         if (has_task || is_broken || round.probe_at.is_some()) && self.read(&mut round.tail).await {
+            if round.note_outage(self.instance.failed_calls().needs_restart()) {
+                info!("the program keeps failing, so a checkpoint should restart it");
+                self.plain_budget = Budget::new(Instant::now());
+            }
             let situation = Situation {
                 me: self.node.config.me(),
                 committee: self.node.config.committee(),
@@ -133,7 +137,7 @@ impl Voter<'_> {
             } else if let Some(vote) = round.vote_to_follow(situation, is_broken) {
                 info!(kind = ?vote.kind, "following the votes of other members for a checkpoint");
                 self.vote(vote.since, vote.kind).await;
-            } else if !is_broken && matches!(self.instance.state(), InstanceState::InStep { .. }) {
+            } else if !is_broken && (self.is_in_step() || round.tail.has_outage()) {
                 self.call_after_dump(&mut round).await;
                 if let Some(kind) = round.next_vote(situation) {
                     self.rehearse_and_vote(&mut round, kind).await;
@@ -141,6 +145,10 @@ impl Voter<'_> {
             }
         }
         self.round = Some(round);
+    }
+
+    fn is_in_step(&self) -> bool {
+        matches!(self.instance.state(), InstanceState::InStep { .. })
     }
 
     fn hold_reason(&self, round: &Round) -> Option<String> {
@@ -194,6 +202,8 @@ impl Voter<'_> {
             split_at: None,
             split_time: round::SPLIT_TIME,
             probe_at,
+            is_rehearsed: versions.rules_of(&version).is_some_and(|rules| rules.can_be_sealed()),
+            needs_restart: false,
         };
         self.instance.votes.publish_erasure(None);
         round
@@ -287,13 +297,14 @@ impl Voter<'_> {
     }
 
     async fn rehearse_and_vote(&mut self, round: &mut Round, kind: CheckpointKind) {
+        let may_skip = kind == CheckpointKind::Plain && !round.tail.has_outage();
         let track = round.track(kind);
         if track.is_held() {
             if self.budget(kind).may_retry(Instant::now()) {
                 self.rehearse_and_judge(round, kind, Duration::ZERO).await;
             }
         } else if !track.is_cleared {
-            match self.rehearsal_due_in(kind).await {
+            match self.rehearsal_due_in(may_skip).await {
                 Some(pause) => self.rehearse_and_judge(round, kind, pause).await,
                 None => track.is_cleared = true,
             }
@@ -304,13 +315,13 @@ impl Voter<'_> {
     }
 
     /// Returns `None` if a checkpoint without a hold or a doubt needs no rehearsal.
-    async fn rehearsal_due_in(&mut self, kind: CheckpointKind) -> Option<Duration> {
+    async fn rehearsal_due_in(&mut self, may_skip: bool) -> Option<Duration> {
         let began = Instant::now();
         if self.discarded.covers_all() {
             info!("voting for a checkpoint without a rehearsal, as `discard` asks");
             return None;
         }
-        if kind == CheckpointKind::Dump || !self.plain_budget.is_spent(began) {
+        if !may_skip || !self.plain_budget.is_spent(began) {
             return Some(Duration::ZERO);
         }
         let new = self.rehearser.find_new_kind(&self.discarded).await;

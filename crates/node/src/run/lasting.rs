@@ -25,8 +25,8 @@ use quorate_config::{Config, data::DataFolder};
 use quorate_crypto::{KeyLock, ReplicaKeys};
 use quorate_gateway::Tls;
 use quorate_host::{
-    AnswerCallback, CallHistory, Host, InstanceSnapshots, LaterEpochs, ReadHost, ResetMethod,
-    ServiceInstance, Unbatcher,
+    CallHistory, Host, InstanceSnapshots, LaterEpochs, ReadHost, ResetMethod, ServiceInstance,
+    Unbatcher,
     rehearsal::{RehearsalParts, Rehearser},
 };
 use quorate_ledger::{FileDisk, LogReader};
@@ -71,12 +71,7 @@ impl Lasting {
         let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
         let (reader, log) = (log.reader(), Arc::new(LogWriter::new(log)));
         let (answers_to, receiver) = watch::channel(None::<(Slot, Arc<Inbox>)>);
-        let on_answers = Arc::new(move |slot, answers| {
-            if let Some((_, inbox)) = receiver.borrow().as_ref().filter(|it| it.0 < slot) {
-                inbox.notify(Notice::Answered { slot, answers });
-            }
-        });
-        let host = start_host(config, &coverage, &reader, &recovered, on_answers)?;
+        let host = start_host(config, &coverage, &reader, &recovered, receiver)?;
         let read_host =
             start_read_host(config, host.as_ref(), history(config, &coverage, &reader))?;
         let rehearser = rehearser(config, host.as_ref(), history(config, &coverage, &reader));
@@ -198,7 +193,7 @@ fn start_host(
     coverage: &Coverage,
     reader: &LogReader<FileDisk>,
     recovered: &Recovered<<Engine as Protocol>::Record>,
-    on_answers: AnswerCallback,
+    answers_to: watch::Receiver<Option<(Slot, Arc<Inbox>)>>,
 ) -> Result<Option<Host>, RunError> {
     let Some(instance) = config.instance() else { return Ok(None) };
     let Some(rules) = config.instance_rules() else { return Ok(None) };
@@ -219,6 +214,12 @@ fn start_host(
             .map_err(|error| RunError::new(error.code(), error))?;
         Ok(InstanceSnapshots::new(plan, disk, config.owner(), config.committee().n()))
     });
+    let notify = move |slot: Slot, notice| {
+        if let Some((_, inbox)) = answers_to.borrow().as_ref().filter(|it| it.0 < slot) {
+            inbox.notify(notice);
+        }
+    };
+    let notify_of_return = notify.clone();
     let host = Host::start(quorate_host::HostParts {
         layer2: Unbatcher::of(config.policies(), &rules),
         instance: ServiceInstance::new(instance.endpoint.clone(), rules),
@@ -228,7 +229,8 @@ fn start_host(
         review: config.review_plan(),
         read_routes: config.file().instance.read_routes.clone(),
         is_at_genesis,
-        on_answers,
+        on_answers: Arc::new(move |slot, answers| notify(slot, Notice::Answered { slot, answers })),
+        on_return: Arc::new(move |back| notify_of_return(back.slot, Notice::Returned(back))),
     });
     host.map(Some).map_err(RunError::no_thread)
 }

@@ -92,6 +92,8 @@ pub struct Difference {
     pub detail: String,
     /// Whether a write that succeeded in the log has failed in the replay.
     pub loses_write: bool,
+    /// The status in the replay, if there was an answer.
+    pub status: Option<u16>,
 }
 
 impl Difference {
@@ -121,7 +123,8 @@ impl Difference {
             detail.push(format!("body {shown}"));
         }
         let difference = Self::new(entry, logged, parts, summary.join(", "), &detail.join("; "));
-        Self { loses_write: difference.loses_write && answer.status >= 400, ..difference }
+        let loses_write = difference.loses_write && answer.status >= 400;
+        Self { loses_write, status: Some(answer.status), ..difference }
     }
 
     /// The instance gives no answer to a request that the log has an answer to.
@@ -141,6 +144,7 @@ impl Difference {
             parts,
             summary,
             loses_write,
+            status: None,
             detail: format!("{method} {path}: {detail}"),
             method,
         }

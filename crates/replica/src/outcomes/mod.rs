@@ -9,33 +9,38 @@
 //! With trusted counters there are only 2f + 1 replicas, so a quorum's reports may be inconclusive:
 //! two of three differ, and the third may never come. Replicas wait for it for a while, and then
 //! order the no-agreement error. A backup votes for that only after it has waited itself. So a
-//! primary that leaves out a report to spoil an answer loses its view.
+//! primary that leaves out a report to spoil an answer loses its view. The same holds for any
+//! committee if a call is unanswered, and a returning instance has announced an answer.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `slot` | the reports and answers of one slot |
+//! | `partners` | how restored instances resume together |
 //! | [`outcome`] | how the answers follow from reports |
 //! | [`answers`] | which answers an instance may give, and the errors that replace others |
 //! | [`deploy`] | operators' approvals of a new version of the service's program |
-//! | [`difference`], [`acceptance`], [`retries`] | replays of the log that differ from it |
+//! | [`difference`], [`acceptance`], [`retries`], [`shed`] | replays of the log that differ from it |
 
 pub mod acceptance;
 pub mod answers;
 pub mod deploy;
 pub mod difference;
 pub mod outcome;
+mod partners;
 pub mod retries;
+pub mod shed;
 mod slot;
 
 use crate::{
     config::Config,
-    instance::Hint,
+    instance::{Hint, Return},
     message::{Message, Progress},
     pipeline::{batch::Backlog, execute::ExecutionRules, log::Log},
     port::{Effect, Effects, Record, Timer},
     quota::Quota,
 };
 use outcome::Agreed;
+use partners::Partners;
 use quorate_crypto::VoteSigner;
 use quorate_proof::ChainRules;
 use quorate_protocol::{Protocol, To};
@@ -47,7 +52,14 @@ use slot::{Awaited, SlotReports};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
+
+/// How long the primary waits before it proposes an inconclusive outcome.
+const INCONCLUSIVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The same if too few instances have answered. A returning one's first call may be much slower.
+const PARTNER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// For how many windows above the stable slot a replica keeps reports.
 const KEPT_WINDOWS: u64 = 2;
@@ -82,6 +94,7 @@ pub(crate) struct Outcomes {
     absent: BTreeSet<ReplicaId>,
     /// The replicas that signed two different reports on one slot.
     accused: BTreeSet<ReplicaId>,
+    partners: Partners,
 }
 
 impl Outcomes {
@@ -96,6 +109,7 @@ impl Outcomes {
             ordered: BTreeMap::new(),
             absent: BTreeSet::new(),
             accused: BTreeSet::new(),
+            partners: Partners::new(config.me, config.committee),
             config,
         }
     }
@@ -123,6 +137,44 @@ impl Outcomes {
     /// Since when the primary could have ordered the outcome that this replica waits for.
     pub(crate) fn owed_since(&self) -> Option<Time> {
         self.awaited.as_ref().filter(|it| it.agreed.is_none())?.owed_since
+    }
+
+    /// Whether a further report could turn an outcome's error into an answer.
+    pub(crate) fn is_inconclusive(&self, outcome: &Outcome) -> bool {
+        !outcome::is_conclusive(outcome, self.config.committee)
+            || self.has_unanswered_call(outcome) && !self.partners.missed_by(outcome).is_empty()
+    }
+
+    fn has_unanswered_call(&self, outcome: &Outcome) -> bool {
+        let Config { committee, rules, .. } = *self.config;
+        outcome.reports.iter().any(|report| report.answers.contains(&None))
+            && outcome::results(outcome, committee, rules).contains(&Agreed::Silent)
+    }
+
+    /// How long an outcome waits for the reports that it lacks, or `None` if none could matter.
+    fn report_timeout(
+        &self,
+        outcome: &Outcome,
+        unreachable: &BTreeSet<ReplicaId>,
+    ) -> Option<Duration> {
+        let committee = self.config.committee;
+        let may_come = |member: ReplicaId| {
+            !unreachable.contains(&member) && outcome.reports.iter().all(|it| it.reporter != member)
+        };
+        let has_unanswered_call = self.has_unanswered_call(outcome);
+        if has_unanswered_call {
+            // A partner may have told only the primary, which must not lose its view for waiting.
+            let has_answer = outcome.reports.iter().flat_map(|it| &it.answers).any(Option::is_some);
+            if has_answer && committee.replicas().any(may_come)
+                || self.partners.missed_by(outcome).into_iter().any(may_come)
+            {
+                return Some(PARTNER_TIMEOUT);
+            }
+        }
+        if outcome::is_conclusive(outcome, committee) {
+            return has_unanswered_call.then_some(Duration::ZERO);
+        }
+        Some(if committee.replicas().any(may_come) { INCONCLUSIVE_TIMEOUT } else { Duration::ZERO })
     }
 
     /// Whether this replica has waited long enough to vote for an inconclusive outcome.
@@ -340,6 +392,11 @@ impl Outcomes {
         let known = self.slots.entry(slot).or_default();
         known.agreed = awaited.agreed.unwrap_or_default();
         known.answers = responses;
+        if known.agreed.contains(&Agreed::Silent)
+            && let Some(outcome) = self.ordered.get(&slot)
+        {
+            self.partners.on_unanswered(outcome);
+        }
         let replicas = self.config.committee.replicas();
         self.absent = replicas.filter(|it| !known.reports.contains_key(it)).collect();
         for report in known.reports.values() {
@@ -358,6 +415,35 @@ impl Outcomes {
             out.push(Effect::Note { slot: Some(slot), record });
         }
         out.push(Effect::Agreed { slot, matched: known.own_matches() });
+    }
+
+    // --- returning instances -------------------------------------------------------------------
+
+    /// Announces the slot of a returning instance. It has no partners if it cannot report.
+    pub(crate) fn on_return<P: Protocol>(
+        &mut self,
+        now: Time,
+        back: Return,
+        votes: bool,
+        out: &mut Effects<P>,
+    ) {
+        if votes && back.slot > self.silent_through && self.awaited() == Some(back.slot) {
+            self.partners.begin(now, back, out);
+        } else {
+            out.push(Effect::Resume { slot: back.slot, may_execute: false });
+        }
+    }
+
+    /// Checks, after each input, whether a returning instance may stop waiting.
+    pub(crate) fn resume_instance<P: Protocol>(
+        &mut self,
+        now: Time,
+        unreachable: &BTreeSet<ReplicaId>,
+        out: &mut Effects<P>,
+    ) {
+        let open = self.awaited.as_ref().filter(|it| it.agreed.is_none());
+        let open = open.map(|it| (it.slot, self.slots.get(&it.slot)));
+        self.partners.decide(now, open, unreachable, out);
     }
 
     // --- reports and answers -------------------------------------------------------------------
@@ -389,7 +475,7 @@ impl Outcomes {
     }
 
     /// Whether a message about outcomes could still be useful.
-    pub(crate) fn wants<M>(&self, message: &Message<M>, stable: Slot) -> bool {
+    pub(crate) fn wants<M>(&self, from: ReplicaId, message: &Message<M>, stable: Slot) -> bool {
         let is_awaited = |slot: Slot| self.awaited() == Some(slot);
         // A report on a settled slot still shows whose instance differs, or that its sender lags.
         let is_useful = |report: &Report| {
@@ -408,6 +494,9 @@ impl Outcomes {
             }
             Message::AskAnswer { slot, .. } => self.slots.contains_key(slot),
             Message::Answer { slot, .. } => is_awaited(*slot),
+            Message::Ready { slot } => {
+                self.is_in_range(*slot, stable) && self.partners.is_new(from, *slot)
+            }
             _ => false,
         }
     }
@@ -440,6 +529,7 @@ impl Outcomes {
             }
             Message::AskAnswer { slot, digest } => self.serve_answer(via, slot, digest, quota, out),
             Message::Answer { response, .. } => self.on_fetched(*response),
+            Message::Ready { slot } => self.partners.on_ready(via, slot),
             _ => {}
         }
     }
@@ -532,10 +622,13 @@ impl Outcomes {
         }
     }
 
-    /// Sends this replica's report on the awaited slot again, and its requests for answers.
+    /// Repeats this replica's report or announcement for the awaited slot, and its requests.
     pub(crate) fn retransmit<P: Protocol>(&mut self, votes: bool, out: &mut Effects<P>) {
         if let Some(slot) = self.awaited() {
             self.resend_report(slot, votes, out);
+            if !self.slots.get(&slot).is_some_and(SlotReports::has_own) {
+                self.partners.announce(slot, out);
+            }
             self.request_answers(true, out);
         }
     }
@@ -562,10 +655,12 @@ impl Outcomes {
         out: &mut Effects<P>,
     ) -> Option<Outcome> {
         let committee = self.config.committee;
-        let awaited = self.awaited.as_mut().filter(|it| it.agreed.is_none())?;
+        let awaited = self.awaited.as_ref().filter(|it| it.agreed.is_none())?;
         let known = self.slots.get(&awaited.slot)?;
         let outcome = awaited.outcome(known, committee)?;
-        if awaited.waits_for_reports(now, &outcome, committee, unreachable, out) {
+        let timeout = self.report_timeout(&outcome, unreachable);
+        let awaited = self.awaited.as_mut()?;
+        if timeout.is_some_and(|timeout| awaited.waits_for_reports(now, timeout, out)) {
             return None;
         }
         let is_newly_owed = awaited.owed_since.is_none();

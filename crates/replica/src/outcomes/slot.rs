@@ -1,9 +1,6 @@
 //! The outcome reports and answers of one slot.
 
-use super::{
-    answers,
-    outcome::{self, Agreed},
-};
+use super::{answers, outcome::Agreed};
 use crate::{
     pipeline::execute::ExecutionRules,
     port::{Comparison, Effect, Effects, Timer},
@@ -18,10 +15,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-
-/// How long the primary waits before it proposes an inconclusive outcome. Backups vote for one
-/// after half of this time, because they may have begun to wait later.
-const INCONCLUSIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a replica knows about one slot's answers.
 #[derive(Debug, Default)]
@@ -199,27 +192,21 @@ impl Awaited {
         reporters.is_quorum().then(outcome)
     }
 
-    /// Whether an outcome is inconclusive, and a missing report may still come in time.
+    /// Whether the primary still waits for a missing report. Backups vote without it after half of
+    /// the time, because they may have begun to wait later.
     pub(super) fn waits_for_reports<P: Protocol>(
         &mut self,
         now: Time,
-        outcome: &Outcome,
-        committee: Committee,
-        unreachable: &BTreeSet<ReplicaId>,
+        timeout: Duration,
         out: &mut Effects<P>,
     ) -> bool {
-        if outcome::is_conclusive(outcome, committee) {
-            return false;
-        }
         let since = *self.inconclusive_since.get_or_insert_with(|| {
-            out.push(Effect::Timer { timer: Timer::Reports, after: Some(INCONCLUSIVE_TIMEOUT) });
+            if !timeout.is_zero() {
+                out.push(Effect::Timer { timer: Timer::Reports, after: Some(timeout) });
+            }
             now
         });
-        let may_come = committee.replicas().any(|replica| {
-            !unreachable.contains(&replica)
-                && outcome.reports.iter().all(|it| it.reporter != replica)
-        });
-        self.has_waited |= !may_come || now.since(since) >= INCONCLUSIVE_TIMEOUT / 2;
-        may_come && now.since(since) < INCONCLUSIVE_TIMEOUT
+        self.has_waited |= now.since(since) >= timeout / 2;
+        now.since(since) < timeout
     }
 }

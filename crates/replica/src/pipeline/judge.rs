@@ -86,7 +86,7 @@ impl Judge {
                     && self.config.has_instances
                     && outcomes.is_in_range(slot, log.stable_slot())
                 {
-                    let judged = self.note(slot, view, digest, batch, verdict);
+                    let judged = self.note(slot, view, digest, batch, verdict, outcomes);
                     if fresh && !self.is_due(slot, &judged, outcomes, log) {
                         self.held_back.insert(slot, judged);
                         return None;
@@ -177,6 +177,7 @@ impl Judge {
         digest: Digest,
         batch: Option<&Batch>,
         verdict: Verdict,
+        outcomes: &Outcomes,
     ) -> Judged {
         self.judged.insert(slot, view);
         let outcome = batch.and_then(|batch| outcome::in_batch(batch).next());
@@ -184,9 +185,8 @@ impl Judge {
             Some(outcome) => self.outcomes.insert(slot, (view, outcome.slot)),
             None => self.outcomes.remove(&slot),
         };
-        let is_inconclusive = |it: &&Outcome| {
-            verdict == Verdict::Accepted && !outcome::is_conclusive(it, self.config.committee)
-        };
+        let is_inconclusive =
+            |it: &&Outcome| verdict == Verdict::Accepted && outcomes.is_inconclusive(it);
         let inconclusive = outcome.filter(is_inconclusive).map(|it| it.slot);
         Judged { view, digest, verdict, settles: settled_by(batch), inconclusive }
     }

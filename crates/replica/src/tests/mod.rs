@@ -14,6 +14,7 @@ mod outcomes;
 mod pruned;
 mod rejoining;
 mod replaying;
+mod returning;
 mod shard;
 mod signer;
 mod signing;
@@ -95,7 +96,7 @@ fn admission() -> Admission {
 }
 
 /// A request that every test may order; its salt and key follow from `number`.
-fn put(number: u8, key: &str, value: &str) -> Request {
+pub(crate) fn put(number: u8, key: &str, value: &str) -> Request {
     Request {
         method: "PUT".to_owned(),
         path: format!("/kv/{key}"),

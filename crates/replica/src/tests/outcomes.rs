@@ -117,9 +117,9 @@ fn an_answer_is_kept_for_a_while_after_its_slot_is_certified() {
     let slot = Slot(3);
     let ask = Message::<u8>::AskAnswer { slot, digest: digest(1) };
     outcomes.forget(slot);
-    assert!(outcomes.wants(&ask, slot));
+    assert!(outcomes.wants(ReplicaId(1), &ask, slot));
     outcomes.forget(Slot(100));
-    assert!(!outcomes.wants(&ask, Slot(100)));
+    assert!(!outcomes.wants(ReplicaId(1), &ask, Slot(100)));
 }
 
 /// A replica that lags by more than a window sees one outcome for a slot, and later another one.

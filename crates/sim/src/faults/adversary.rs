@@ -84,6 +84,8 @@ pub(crate) struct Adversary {
     proposals: BTreeMap<(u32, View, Slot), EngineMessage<Batch>>,
     /// The replacements for its outcome reports.
     reports: BTreeMap<Slot, Report>,
+    /// The newest slot that a returning instance has announced.
+    announced: Option<Slot>,
     /// The highest view and slot that any replica voted for, by engine instance.
     newest: BTreeMap<u32, (View, Slot)>,
     /// Payloads of invented proposals that a peer has requested.
@@ -120,6 +122,7 @@ impl Adversary {
             oldest: None,
             proposals: BTreeMap::new(),
             reports: BTreeMap::new(),
+            announced: None,
             newest: BTreeMap::new(),
             pending_payloads: Vec::new(),
             rejoin: None,
@@ -145,6 +148,9 @@ impl Adversary {
     /// Records an incoming message, to use it later.
     pub(crate) fn observe(&mut self, message: &Arc<PeerMessage>) {
         self.learn(message);
+        if let Message::Ready { slot } = **message {
+            self.announced = Some(slot);
+        }
         if self.pending_payloads.len() < HISTORY_MAX {
             self.pending_payloads.extend(reports::invented_payload(message));
         }
@@ -231,7 +237,7 @@ impl Adversary {
         does
     }
 
-    /// Whether this replica fails to carry a message between sites.
+    /// Whether this replica fails to carry a message between sites, or to keep a promise.
     fn drops(&mut self, message: &PeerMessage) -> bool {
         let behaviour = match message {
             Message::Engine(it) => match it.body {
@@ -243,6 +249,8 @@ impl Adversary {
             },
             Message::ExecProof(_) => Behaviour::DropProofs,
             Message::OutcomeReports(_) => Behaviour::DropReports,
+            // It keeps a partner waiting, and then leaves it alone.
+            Message::Report(report) if Some(report.slot) == self.announced => Behaviour::ClaimReady,
             _ => return false,
         };
         self.decides_to(behaviour, 1_000)
@@ -616,6 +624,11 @@ impl Adversary {
         if self.junk < JUNK_MAX && self.decides_to(Behaviour::SendJunk, 700) {
             let junk = (0..self.rng.range(1, 4)).filter_map(|_| self.junk());
             messages.push(Arc::new(Message::Forward(junk.collect())));
+        }
+        if let Some(slot) = self.announced
+            && self.decides_to(Behaviour::ClaimReady, 1_000)
+        {
+            messages.push(Arc::new(Message::Ready { slot }));
         }
         messages.extend(self.claim_loss().map(Arc::new));
         messages.extend(self.vote_to_reinstate_all().map(Arc::new));

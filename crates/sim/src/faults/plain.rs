@@ -175,7 +175,8 @@ plain_as_itself!(
     i64,
     u64,
     crate::faults::adversary::Behaviour,
-    crate::world::instance::InstanceFault
+    crate::world::instance::InstanceFault,
+    crate::world::instance::Pace
 );
 
 impl<T: Plain> Plain for Option<T> {

@@ -351,9 +351,18 @@ impl Plan {
         let has_laggard = rng.permille(250);
         let shares = FaultShares { byzantine: 500, twins: 200 };
         let mut plan = Self::draw_shares(seed, size.into(), behaviours, has_laggard, shares);
-        plan.instances = Some(Instances::draw(&mut rng, plan.n, &plan.roles.faulty));
+        let instances = Instances::draw(&mut rng, plan.n, &plan.roles.faulty);
+        if !instances.outage.is_empty() {
+            for behaviours in plan.roles.byzantine.values_mut() {
+                behaviours.insert(Behaviour::ClaimReady);
+            }
+        }
+        // Each request may cost all instances a restore.
+        let restore = instances.outage.values().map(|pace| pace.restore()).max();
+        plan.instances = Some(instances);
         let requests = u32::try_from(plan.requests * plan.clients).unwrap_or(u32::MAX);
-        plan.end = plan.end.plus(RETRY_TIMEOUT.saturating_mul(requests));
+        let per_request = RETRY_TIMEOUT + restore.unwrap_or_default();
+        plan.end = plan.end.plus(per_request.saturating_mul(requests));
         plan
     }
 

@@ -115,6 +115,7 @@ pub fn describe(message: &PeerMessage) -> Description {
             let details = format!("reports of {}", names(reports.iter().map(|it| it.reporter)));
             description("OutcomeReports", format!("s{slot}"), details)
         }
+        Message::Ready { slot } => description("Ready", format!("s{slot}"), String::new()),
         Message::AskAnswer { slot, digest } => {
             description("AskAnswer", format!("s{slot}"), short(digest))
         }

@@ -265,6 +265,9 @@ impl World {
             Event::Input { input: Input::Answered { slot, .. }, .. } => {
                 format!("its instance's answers for s{slot}")
             }
+            Event::Input { input: Input::Returned(back), .. } => {
+                format!("its instance's return for s{}", back.slot)
+            }
             Event::Input { input: Input::Record(_), .. } | Event::Order { .. } => {
                 "the ordering group".to_owned()
             }

@@ -222,8 +222,6 @@ impl World {
         let machine = &mut self.machines[id.position()];
         machine.adversary.iter_mut().for_each(|it| it.enter_epoch(me, &cluster));
         machine.cluster = cluster;
-        let running = self.layout.all().filter(|it| self.machines[it.position()].process.is_some());
-        self.notify_links(&running.map(|other| (other, id)).collect(), true);
     }
 
     fn note_chain(&mut self, policies: &PolicyChain) {

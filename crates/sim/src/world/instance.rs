@@ -7,15 +7,15 @@
 mod faults;
 mod log;
 
-pub use faults::{InstanceFault, InstanceHealth, Instances};
+pub use faults::{InstanceFault, InstanceHealth, Instances, Pace};
 pub(crate) use log::ProcessLog;
 
 use crate::world::rng::Rng;
 use log::ServiceState;
 use quorate_replica::instance::{
-    CallFailure, CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin,
+    CallFailure, CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, Mismatch,
+    ReplayOrigin, Return, is_last_call_unanswered,
 };
-
 use quorate_types::{Call, Index, Response, Slot, Time};
 use std::time::Duration;
 
@@ -27,6 +27,12 @@ const SLOW_MS_MAX: u64 = 1_500;
 
 /// The time to replay one entry.
 const REPLAY_TIME: Duration = Duration::from_micros(100);
+
+/// How long calls wait for an instance that is being restored, as in the host.
+const CALL_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// In an outage, an instance crashes at its first call from this entry on.
+const OUTAGE_ENTRY: Index = Index(5);
 
 /// The longest phase, in slots.
 const PHASE_SLOTS_MAX: u64 = 6;
@@ -45,6 +51,8 @@ pub struct CallResult {
     /// Whether the instance began the slot with the state that the log implies, if that was
     /// checked.
     pub had_implied_state: Option<bool>,
+    /// Set if the instance has no answers yet, because it waits for partners.
+    pub returned: Option<Return>,
 }
 
 /// The current phase of an instance with [`InstanceFault::ByTurns`].
@@ -72,6 +80,16 @@ pub struct SimulatedInstance {
     before_held: ServiceState,
     busy_until: Time,
     phase: (Phase, u64),
+    pace: Pace,
+    has_crash_ahead: bool,
+    /// When the restore that has begun will end.
+    restored_at: Option<Time>,
+    /// Whether calls have waited for that restore until their deadline.
+    has_expired: bool,
+    /// The calls that wait for partners.
+    waiting: Option<(Slot, Vec<Call>)>,
+    /// Whether it has executed its last slot because it had partners.
+    had_partners: bool,
 }
 
 fn tracker(counts_reads: bool) -> InstanceTracker {
@@ -94,7 +112,19 @@ impl SimulatedInstance {
             before_held: ServiceState::default(),
             busy_until: Time::default(),
             phase: (Phase::Healthy, 0),
+            pace: Pace::default(),
+            has_crash_ahead: false,
+            restored_at: None,
+            has_expired: false,
+            waiting: None,
+            had_partners: false,
         }
+    }
+
+    /// With a pace, the instance takes part in an outage.
+    #[must_use]
+    pub fn with_outage(self, pace: Option<Pace>) -> Self {
+        Self { pace: pace.unwrap_or_default(), has_crash_ahead: pace.is_some(), ..self }
     }
 
     /// Marks the state as unknown, because the replica's process has restarted.
@@ -102,6 +132,8 @@ impl SimulatedInstance {
         (self.tracker, self.agreed) = (tracker(self.counts_reads), None);
         self.tracker.mark_lost();
         self.busy_until = Time::default();
+        self.restored_at = None;
+        self.waiting = None;
     }
 
     /// Takes a slot's outcome.
@@ -118,22 +150,41 @@ impl SimulatedInstance {
         log: &ProcessLog,
     ) -> CallResult {
         let mut result = CallResult { at: now.max(self.busy_until), ..CallResult::default() };
-        if let Some((slot, kept_up)) = self.agreed.take() {
-            self.tracker.on_agreed(slot, kept_up, log);
+        self.waiting = None;
+        let agreed = self.agreed.take();
+        let mismatch =
+            agreed.and_then(|(slot, kept_up)| self.tracker.on_agreed(slot, kept_up, log));
+        let mismatch = self.tracker.check_served(log).or(mismatch);
+        if std::mem::take(&mut self.had_partners) && mismatch == Some(Mismatch::ExecutedAlone) {
+            result.injected.push("copy-left-alone");
         }
-        self.tracker.check_served(log);
         if let Ok(Some(answers)) = self.tracker.release(slot, calls) {
             let state = std::mem::take(&mut self.before_held);
             let had_implied_state =
                 calls.first().and_then(|first| self.is_implied(&state, first.index, log));
             return CallResult { answers, had_implied_state, ..result };
         }
+        // Starts before the outage take no time, so that one request crashes all instances.
+        if self.tracker.is_lost() && !self.has_crash_ahead {
+            let restored_at = *self.restored_at.get_or_insert(result.at.plus(self.pace.restore()));
+            if !self.pace.restore().is_zero() && restored_at > now.plus(CALL_WAIT_MAX) {
+                let is_in_the_way = self.has_expired && !is_last_call_unanswered(log);
+                let at = if is_in_the_way { now } else { now.plus(CALL_WAIT_MAX) };
+                self.has_expired = true;
+                return CallResult { answers: vec![None; calls.len()], at, ..result };
+            }
+            self.has_expired = false;
+            result.at = result.at.max(restored_at);
+        }
         let silence = self.advance_phase(&mut result);
         if let Some(first) = calls.first() {
             match self.catch_up(first.index, silence, log, &mut result) {
                 Err(failure) => self.tracker.fail(failure),
-                Ok(()) if self.tracker.waits_for_others(first.time, log) => {
-                    result.injected.push("copy-held-back")
+                Ok(()) if silence.is_none() && self.tracker.needs_partners(log) => {
+                    result.injected.push("copy-returned");
+                    self.busy_until = result.at;
+                    self.waiting = Some((slot, calls.to_vec()));
+                    return CallResult { returned: Some(self.tracker.announce(slot)), ..result };
                 }
                 // It has executed the slot ahead, and the log has confirmed that already.
                 Ok(()) if self.tracker.has_passed(first.index) => {}
@@ -145,6 +196,26 @@ impl SimulatedInstance {
         }
         self.finish(calls, &mut result);
         result
+    }
+
+    /// Executes the calls that have waited for partners, or gives up on them.
+    pub(crate) fn resume(
+        &mut self,
+        now: Time,
+        slot: Slot,
+        may_execute: bool,
+        log: &ProcessLog,
+    ) -> Option<CallResult> {
+        let (_, calls) = self.waiting.take_if(|(waiting, _)| *waiting == slot)?;
+        let mut result = CallResult { at: now.max(self.busy_until), ..CallResult::default() };
+        if !may_execute {
+            return Some(CallResult { answers: vec![None; calls.len()], ..result });
+        }
+        self.had_partners = true;
+        result.had_implied_state = self.has_implied_state(calls.first()?.index, log);
+        self.serve(slot, &calls, None, log, &mut result);
+        self.finish(&calls, &mut result);
+        Some(result)
     }
 
     /// Executes a hint's calls if the tracker allows that. Returns the names of what occurred.
@@ -170,7 +241,7 @@ impl SimulatedInstance {
         self.tracker.check_invariants();
         result.answers.resize(calls.len(), None);
         let ms_max = if self.phase.0 == Phase::Slow { SLOW_MS_MAX } else { CALL_MS_MAX };
-        let ms = calls.iter().map(|_| self.rng.range(1, ms_max)).sum();
+        let ms = calls.iter().map(|_| self.rng.range(1, ms_max)).sum::<u64>() + self.pace.slot_ms;
         result.at = result.at.plus(Duration::from_millis(ms));
         self.busy_until = result.at;
     }
@@ -197,9 +268,13 @@ impl SimulatedInstance {
             let answer = silence.is_none().then(|| log.execute(call, &mut self.state));
             let is_late =
                 call.seed.0[0] < 32 && self.decides_to(InstanceFault::Late, 1_000, result);
-            let failure = if is_late { CallFailure::Late } else { CallFailure::Other };
+            let has_crashed = self.has_crash_ahead && call.index >= OUTAGE_ENTRY;
+            self.has_crash_ahead &= !has_crashed;
+            let failure =
+                if is_late && !has_crashed { CallFailure::Late } else { CallFailure::Other };
             if let Some(answer) = answer
                 && !is_late
+                && !has_crashed
                 && dies_at != Some(position)
             {
                 let answer = self.apply_fault(answer, log.rules.body_max, result);
@@ -265,6 +340,7 @@ impl SimulatedInstance {
                 (ServiceState::default(), (ServiceState::default(), FIRST_INDEX));
             self.tracker.on_restored(ReplayOrigin::Reset, FIRST_INDEX);
         }
+        let restore_time = self.restored_at.take().map(|_| self.pace.restore());
         let mut duration = Duration::ZERO;
         while self.tracker.lags_behind(first, log) {
             let was_call = log.replay(self.tracker.next(), &mut self.state);
@@ -275,7 +351,7 @@ impl SimulatedInstance {
             self.tracker.pass(self.tracker.next());
             duration += REPLAY_TIME;
         }
-        self.tracker.on_caught_up(duration);
+        self.tracker.on_caught_up(duration + restore_time.unwrap_or_default());
         result.at = result.at.plus(duration);
         Ok(())
     }

@@ -4,7 +4,7 @@ use crate::{
     checks::violation::Check,
     world::{
         Event, World,
-        instance::{ProcessLog, SimulatedInstance},
+        instance::{CallResult, ProcessLog, SimulatedInstance},
         machine::Input,
         machine_id::MachineId,
         process::{Process, ReadCalls},
@@ -24,8 +24,21 @@ impl World {
         let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process) else {
             return;
         };
-        let (log, incarnation) = (log_of(process), machine.incarnation);
-        let result = instance.call(self.now, slot, calls, &log);
+        let result = instance.call(self.now, slot, calls, &log_of(process));
+        self.on_call_result(id, slot, result);
+    }
+
+    /// Ends the wait of the machine's instance for partners.
+    pub(crate) fn resume_instance(&mut self, id: MachineId, slot: Slot, may_execute: bool) {
+        let machine = &mut self.machines[id.position()];
+        if let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process)
+            && let Some(result) = instance.resume(self.now, slot, may_execute, &log_of(process))
+        {
+            self.on_call_result(id, slot, result);
+        }
+    }
+
+    fn on_call_result(&mut self, id: MachineId, slot: Slot, result: CallResult) {
         for name in result.injected {
             self.outcome.count_injected(name);
         }
@@ -43,7 +56,11 @@ impl World {
             self.instance_health.mark_unrestored(self.layout.replica_of(id));
             self.reference_log.set_tolerance(self.instance_health.tolerance());
         }
-        let input = Input::Answered { slot, answers: result.answers };
+        let input = match result.returned {
+            Some(back) => Input::Returned(back),
+            None => Input::Answered { slot, answers: result.answers },
+        };
+        let incarnation = self.machines[id.position()].incarnation;
         self.schedule(result.at, Event::Input { id, incarnation, input });
     }
 

@@ -90,6 +90,7 @@ pub(crate) enum Input {
     ReadsAnswered { id: u64, answers: Vec<Option<Response>> },
     Abandon { ticket: Ticket },
     Answered { slot: Slot, answers: Vec<Option<Response>> },
+    Returned(quorate_replica::instance::Return),
 }
 
 impl Machine {
@@ -115,6 +116,7 @@ impl Machine {
                 instances.counts_reads,
                 Rng::new(seed),
             )
+            .with_outage(instances.outage.get(&replica).copied())
         });
         Self {
             disk: MemoryDisk::new(),
@@ -291,6 +293,7 @@ impl World {
             Input::Answered { slot, answers } => {
                 process.handle(now, ReplicaInput::Answered { slot, answers }, actions)
             }
+            Input::Returned(back) => process.handle(now, ReplicaInput::Returned(back), actions),
             Input::ReadsAnswered { id, answers } => process.handle(
                 now,
                 ReplicaInput::Read(ReadInput::Answered { id, answers }),

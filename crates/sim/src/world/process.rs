@@ -81,6 +81,8 @@ pub(crate) enum Action {
     Call { slot: Slot, calls: Arc<Vec<Call>> },
     /// Let the service instance execute the next slot's calls early.
     CallAhead(quorate_replica::instance::Hint),
+    /// End the wait of a returning instance for partners.
+    Resume { slot: Slot, may_execute: bool },
     /// Have the read instance answer these calls.
     ReadCalls(ReadCalls),
     /// A slot's outcome is agreed. `kept_up` says for each call whether the instance matched it.
@@ -738,6 +740,9 @@ impl Process {
             Effect::ToOrderer(ToOrderer::Ring(request)) => actions.push(Action::Order(request)),
             Effect::Call { slot, calls } => actions.push(Action::Call { slot, calls }),
             Effect::CallAhead(hint) => actions.push(Action::CallAhead(hint)),
+            Effect::Resume { slot, may_execute } => {
+                actions.push(Action::Resume { slot, may_execute })
+            }
             Effect::ReadCalls { id, size, calls } => {
                 actions.push(Action::ReadCalls(ReadCalls { id, size, calls }))
             }

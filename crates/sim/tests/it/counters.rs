@@ -263,3 +263,15 @@ fn a_correct_primary_can_start_its_view() {
         assert_eq!(record(plan).0.failures, [], "seed {seed}");
     }
 }
+
+/// In both seeds a view needs all replicas. In the first, a peer's restart must end its links'
+/// outage, or timeouts differ. In the second, one replica is four views ahead of the others.
+#[test]
+fn a_view_that_needs_all_replicas_starts_in_time() {
+    for (engine, seed, n) in
+        [(EngineKind::DqHybster, 7_380_494_149, 9), (EngineKind::Hybster, 9_100_007_630, 4)]
+    {
+        let plan = Scenario::named("swarm").unwrap().plan_with_engine(engine, seed, Some(n));
+        assert_eq!(record(plan).0.failures, [], "seed {seed}");
+    }
+}

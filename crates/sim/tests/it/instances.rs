@@ -8,7 +8,7 @@ use quorate_sim::{
     record,
     search::swarm::{Event, Mix, Options, swarm},
     world::{
-        instance::{InstanceFault, Instances},
+        instance::{InstanceFault, Instances, Pace},
         network::Network,
     },
 };
@@ -121,8 +121,10 @@ fn a_fresh_replay_reaches_the_state_of_each_instance_however_many_were_late() {
     for late in 0..=4 {
         let mut plan = Scenario::named("copies").unwrap().plan(late.into(), None);
         let faults = (0..late).map(|at| (ReplicaId(at), InstanceFault::Late)).collect();
-        plan.instances = Some(Instances { faults, counts_reads: true });
+        plan.instances = Some(Instances { counts_reads: true, ..Instances::with(faults) });
         (plan.clients, plan.requests) = (3, 15);
+        // A simulated instance replays the whole log.
+        plan.tuning.kept = None;
         plan.end = plan.healed.plus(Duration::from_secs(600));
         let (outcome, _) = record(plan);
         assert_eq!(outcome.failures, [], "{late} late");
@@ -130,4 +132,79 @@ fn a_fresh_replay_reaches_the_state_of_each_instance_however_many_were_late() {
         // If the last request was late at most instances, all are being restored.
         assert!(late > 2 || outcome.checked.contains_key("copies-replayed"), "{late} late");
     }
+}
+
+/// Crashes all instances with one request. Returns the run's outcome, and for how many seconds no
+/// request was answered. The last request must have been.
+fn outage(
+    engine: EngineKind,
+    seed: u64,
+    restore_seconds: &[u64],
+    byzantine: &[u16],
+) -> (Outcome, u64) {
+    let replicas = u16::try_from(restore_seconds.len()).unwrap();
+    let mut plan =
+        Scenario::named("copies").unwrap().plan_with_engine(engine, seed, Some(replicas));
+    let pace = |(at, seconds): (u16, &u64)| {
+        let slot_ms = (seed + u64::from(at)) % 4 * 400;
+        (ReplicaId(at), Pace { restore_ms: seconds * 1_000, slot_ms })
+    };
+    let outage = (0..).zip(restore_seconds).map(pace).collect();
+    plan.instances = Some(Instances { outage, ..Instances::default() });
+    plan.roles.faulty = byzantine.iter().copied().map(ReplicaId).collect();
+    let lies = |it: &ReplicaId| (*it, [Behaviour::ClaimReady].into());
+    plan.roles.byzantine = plan.roles.faulty.iter().map(lies).collect();
+    plan.tuning.kept = None;
+    plan.clients = 1;
+    plan.requests = 40;
+    plan.end = plan.healed.plus(Duration::from_secs(1_000));
+    let (outcome, trace) = record(plan);
+    assert_eq!(outcome.failures, [], "{engine:?}, seed {seed}");
+    let answers = trace.history.iter().filter_map(|operation| operation.returned.as_ref());
+    let served: Vec<_> = answers.filter(|it| NoAgreement::of(&it.response).is_none()).collect();
+    let last = trace.history.last().and_then(|operation| operation.returned.as_ref());
+    assert_eq!(
+        served.last().map(|it| it.index),
+        last.map(|it| it.index),
+        "{engine:?}, seed {seed}"
+    );
+    let longest = served.windows(2).map(|pair| pair[1].at.since(pair[0].at)).max();
+    (outcome, longest.unwrap().as_secs())
+}
+
+#[test]
+fn the_service_is_back_once_f_plus_one_instances_are_and_none_is_thrown_away() {
+    for seed in 0..4 {
+        for (engine, restore_seconds) in [
+            (EngineKind::Pbft, &[5, 20, 35, 50][..]),
+            (EngineKind::DqPbft, &[50, 35, 3, 20]),
+            (EngineKind::Hybster, &[20, 60, 2]),
+            (EngineKind::Pbft, &[90, 1, 70, 12, 50, 20, 40]),
+        ] {
+            let (outcome, seconds) = outage(engine, seed, restore_seconds, &[]);
+            assert!(!outcome.injected.contains_key("copy-left-alone"), "{engine:?}, seed {seed}");
+            // The second or third restore takes 20 s, and one slot may wait 10 s for the others.
+            assert!((20..33).contains(&seconds), "{engine:?}, seed {seed}: {seconds} s");
+        }
+    }
+}
+
+#[test]
+fn false_announcements_only_delay_the_return() {
+    let mut left_alone = 0;
+    for seed in 0..4 {
+        for (engine, restore_seconds, byzantine) in [
+            (EngineKind::Pbft, &[999, 5, 20, 35][..], &[0][..]),
+            (EngineKind::Pbft, &[30, 2, 15, 999], &[3]),
+            (EngineKind::Hybster, &[20, 999, 3], &[1]),
+            // All three correct instances that return must meet.
+            (EngineKind::Hybster, &[20, 999, 3, 999, 9], &[1]),
+            (EngineKind::Pbft, &[999, 1, 999, 12, 50, 20, 40], &[0, 2]),
+        ] {
+            let (outcome, seconds) = outage(engine, seed, restore_seconds, byzantine);
+            assert!(seconds < 150, "{engine:?}, seed {seed}: {seconds} s");
+            left_alone += outcome.injected.get("copy-left-alone").unwrap_or(&0);
+        }
+    }
+    assert!(left_alone > 0, "no lie had an effect");
 }

@@ -267,8 +267,11 @@ impl SwarmReport<'_> {
 
 /// Returns the row for an injected fault, by its source: environment, Byzantine replica or client.
 fn kind_of(name: &str) -> &'static str {
-    let mut behaviours =
-        Behaviour::ALL.iter().chain(&Behaviour::ABOUT_ANSWERS).chain(&Behaviour::OF_LEADERS);
+    let mut behaviours = Behaviour::ALL
+        .iter()
+        .chain(&Behaviour::ABOUT_ANSWERS)
+        .chain(&Behaviour::OF_LEADERS)
+        .chain(&[Behaviour::ClaimReady]);
     if behaviours.any(|behaviour| behaviour.name() == name) {
         "byzantine"
     } else if name.starts_with("client-") || name.starts_with("salt-") {

@@ -5,6 +5,7 @@ use crate::program::Content;
 use crate::rehearsal::{
     kinds::Kind,
     marks::is_write,
+    outage::rehearse_in_outage,
     script::{Change, rehearse},
     stage::{ChangedFiles, Origin, OutsideFile, Replayed, Setback, Side, Stage},
     verdict::Verdict,
@@ -48,9 +49,13 @@ pub(super) type Version = fn(&mut Instance, &str, &str) -> (u16, String);
 pub(super) struct Fake {
     versions: [Version; 2],
     pub(super) log: Vec<Exchange>,
+    /// The entry before which it switches.
+    end: usize,
     running: (Version, Instance),
     saved: Store,
     pub(super) starts: usize,
+    /// What the program does when it is told to stop.
+    pub(super) at_stop: fn(&mut Instance),
     /// What goes wrong at the save, and at the start after it.
     pub(super) save: Result<(), Setback>,
     pub(super) restart: Result<(), Setback>,
@@ -63,9 +68,11 @@ impl Fake {
         let mut fake = Self {
             versions: [old; 2],
             log: Vec::new(),
+            end: lines.len(),
             running: (old, Instance::default()),
             saved: Store::default(),
             starts: 0,
+            at_stop: |_instance| {},
             save: Ok(()),
             restart: Ok(()),
             failing_replays: Vec::new(),
@@ -101,6 +108,11 @@ impl Fake {
         rehearse(self, (&log, 0..log.len() as u64), change).await
     }
 
+    pub(super) async fn checkpoint_in_outage(&mut self) -> Verdict {
+        let log = self.log.clone();
+        rehearse_in_outage(self, (&log, 0..log.len() as u64), &Change::default()).await
+    }
+
     pub(super) async fn checkpoint(&mut self) -> Verdict {
         self.rehearse(&Change::default()).await
     }
@@ -113,12 +125,18 @@ impl Fake {
 
 impl Stage for Fake {
     fn has_calls(&self) -> bool {
-        !self.log.is_empty()
+        self.end > 0
+    }
+
+    async fn move_switch(&mut self, end: u64) -> Result<(), Setback> {
+        self.end = end as usize;
+        self.saved = Store::default();
+        Ok(())
     }
 
     async fn start(&mut self, origin: Origin) -> Result<(), Setback> {
         self.starts += 1;
-        let end = self.log.len();
+        let end = self.end;
         let (side, files, started) = match origin {
             Origin::LastState => (Side::Old, Store::default(), 0),
             Origin::Saved(side) => (side, self.saved.clone(), end),
@@ -133,7 +151,8 @@ impl Stage for Fake {
         if self.failing_replays.contains(&replayed) {
             return Err(Setback::Doubt("a replay differs".into()));
         }
-        for (entry, Exchange { request, .. }) in self.log.clone().iter().enumerate() {
+        for (entry, Exchange { request, .. }) in self.log.clone().iter().enumerate().take(self.end)
+        {
             if replayed != Replayed::Reads || !is_write(request) {
                 self.execute(request, entry);
             }
@@ -142,6 +161,7 @@ impl Stage for Fake {
     }
 
     async fn save(&mut self) -> Result<ChangedFiles, Setback> {
+        (self.at_stop)(&mut self.running.1);
         let Instance { files, outside, .. } = &self.running.1;
         self.saved = files.clone();
         let file_of = |(name, content): (&str, Content)| OutsideFile {
@@ -171,7 +191,7 @@ impl Stage for Fake {
     }
 
     async fn ask(&mut self, request: Arc<Request>, _seed: Index) -> Result<Response, Setback> {
-        match self.execute(&request, self.log.len()) {
+        match self.execute(&request, self.end) {
             Response { status: 0, .. } => Err(Setback::Doubt("no answer".into())),
             response => Ok(response),
         }

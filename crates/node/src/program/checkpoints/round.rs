@@ -31,6 +31,10 @@ pub(super) struct Round {
     pub(super) split_time: Duration,
     /// When the replica orders a call, if a dump still lacks one.
     pub(super) probe_at: Option<Instant>,
+    /// Whether the version has rehearsals. Without one, a restart could drop its data.
+    pub(super) is_rehearsed: bool,
+    /// Whether the program keeps failing, so that the replica wants a checkpoint to restart it.
+    pub(super) needs_restart: bool,
 }
 
 /// The way to the next checkpoint of one kind.
@@ -91,6 +95,15 @@ impl Round {
                 dump.doubt.clone_from(&earlier.doubt);
             }
         }
+    }
+
+    /// Notes an outage, once. `has_failed` is whether this replica's own instance keeps failing,
+    /// because the log also has reads that have timed out harmlessly.
+    pub(super) fn note_outage(&mut self, has_failed: bool) -> bool {
+        let is_new =
+            !self.needs_restart && self.is_rehearsed && has_failed && self.tail.has_outage();
+        self.needs_restart |= is_new;
+        is_new
     }
 
     /// Returns why this replica withholds a vote, if it does.
@@ -185,7 +198,8 @@ impl Round {
         }
         let Self { tail, plain, .. } = self;
         // Votes for a dump do not count here, because an erasure would bring them in every round.
-        let is_due = tail.has_passed(plain.interval, tail.since)
+        let is_due = self.needs_restart
+            || tail.has_passed(plain.interval, tail.since)
             || tail.wanted_by_others(situation.committee) == Some(tail.since)
                 && tail.voters(tail.since, situation.committee).for_plain.has_one_correct();
         if self.has_cast(situation.me, CheckpointKind::Dump) {
@@ -221,6 +235,8 @@ mod tests {
             split_at: None,
             split_time: SPLIT_TIME,
             probe_at: None,
+            is_rehearsed: true,
+            needs_restart: false,
         }
     }
 
@@ -251,6 +267,23 @@ mod tests {
         }
         let erasing = Situation { is_erasure_due: true, ..situation() };
         assert_eq!(round("e", 40).next_vote(erasing), Some(Dump));
+    }
+
+    #[test]
+    fn a_program_that_keeps_failing_gets_a_checkpoint_if_the_log_shows_that_too() {
+        for (entries, has_failed, expected) in [
+            ("c u u", true, Some(Plain)),
+            ("u c u", true, Some(Plain)),
+            ("c u u", false, None),
+            ("c c u", true, None),
+            ("u u", true, None),
+        ] {
+            let mut round = round(entries, 40);
+            assert_eq!(round.note_outage(has_failed), expected.is_some(), "{entries}");
+            assert!(!round.note_outage(has_failed));
+            assert_eq!(round.next_vote(situation()), expected, "{entries}");
+        }
+        assert!(!Round { is_rehearsed: false, ..round("c u u", 40) }.note_outage(true));
     }
 
     #[test]

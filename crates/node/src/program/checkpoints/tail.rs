@@ -1,8 +1,8 @@
 //! Reads the log since the program's last switch, and says when a replica should vote.
 
-use quorate_host::{CheckpointKind, CheckpointVote, CheckpointVoters};
+use quorate_host::{CheckpointKind, CheckpointVote, CheckpointVoters, FAILURES_OF_OUTAGE};
 use quorate_proof::{ChainRules, Entry};
-use quorate_replica::{deploy, reads::PROBE_PATH, was_called};
+use quorate_replica::{answers::is_unanswered, deploy, reads::PROBE_PATH, was_called};
 use quorate_types::{Committee, Index, LogItem, ReplicaId, UnixMillis};
 use std::collections::BTreeMap;
 
@@ -14,6 +14,8 @@ pub(in crate::program) struct Tail {
     pub(super) next: Index,
     vote_entries: u64,
     last_call: Option<Index>,
+    /// How many requests too few instances have answered.
+    unanswered: u32,
     /// Whether a deployment was decided, so that a switch comes anyway.
     has_decision: bool,
     /// The time of the first request of a client.
@@ -29,6 +31,7 @@ impl Tail {
             next: since,
             vote_entries: 0,
             last_call: None,
+            unanswered: 0,
             has_decision: false,
             first_request: None,
             votes: BTreeMap::new(),
@@ -51,6 +54,8 @@ impl Tail {
         }
         if was_called(chain, exchange) {
             self.last_call = Some(entry);
+        } else if is_unanswered(&exchange.response) {
+            self.unanswered = self.unanswered.saturating_add(1);
         }
         self.has_decision |= deploy::decided(chain, exchange).is_some();
         if self.first_request.is_none()
@@ -92,6 +97,12 @@ impl Tail {
         self.last_call >= Some(first)
     }
 
+    /// Whether a restart could cure what has left requests without an answer. Without a call, the
+    /// program has nothing to forget.
+    pub(super) fn has_outage(&self) -> bool {
+        self.unanswered >= FAILURES_OF_OUTAGE && self.has_call_since(self.since)
+    }
+
     pub(super) fn has_voted(&self, replica: ReplicaId, since: Index) -> bool {
         let kinds = [CheckpointKind::Plain, CheckpointKind::Dump];
         kinds.into_iter().any(|kind| self.has_cast(CheckpointVote { replica, since, kind }))
@@ -126,7 +137,7 @@ pub(super) mod tests {
     }
 
     /// `c` is a call, `e` ends an epoch, and `2@15` is the vote of replica 2 for that switch.
-    /// `d2@15` is its vote for a dump.
+    /// `d2@15` is its vote for a dump, and `u` is a request without an answer.
     pub(in super::super) fn tail(entries: &str) -> Tail {
         let mut tail = Tail::new(SINCE);
         for word in entries.split(' ') {
@@ -141,7 +152,13 @@ pub(super) mod tests {
                 }
                 None => (Request { path: "/".into(), ..probe(Salt([0; 16])) }, 200),
             };
-            let exchange = Exchange { request: request.into(), response: Response::new(status) };
+            let detail = "too few of the service's instances answered; the request counts as not \
+                          executed";
+            let response = match word {
+                "u" => Response::problem(502, "copies-silent", detail),
+                _ => Response::new(status),
+            };
+            let exchange = Exchange { request: request.into(), response };
             let item = match word {
                 "e" => LogItem { entry: "quorate-policy/1".into(), exchange: None, opening: None },
                 _ => LogItem { entry: String::new(), exchange: Some(exchange), opening: None },

@@ -73,6 +73,8 @@ pub enum Behaviour {
     ForgeOutcome,
     /// Sends a wrong answer when a peer requests its instance's answer.
     AnswerWrongly,
+    /// Promises a returning instance to execute a slot with it, and does not report on that.
+    ClaimReady,
     /// Sends the batches of its lane only to the primary of the ordering instance.
     Whisper,
     /// As primary of the ordering instance, leaves out the lanes of the deceived replicas.
@@ -159,6 +161,7 @@ impl Behaviour {
             Self::WithholdOutcome => "withhold-outcome",
             Self::ForgeOutcome => "forge-outcome",
             Self::AnswerWrongly => "answer-wrongly",
+            Self::ClaimReady => "claim-ready",
             Self::Whisper => "whisper",
             Self::IgnoreLanes => "ignore-lanes",
             Self::ServeNothing => "serve-nothing",

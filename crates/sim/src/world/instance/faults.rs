@@ -3,7 +3,10 @@
 use crate::{checks::model::Tolerance, faults::plan::Plan, world::rng::Rng};
 use quorate_types::{FaultModel, ReplicaId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// How a faulty instance behaves.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -64,6 +67,22 @@ impl InstanceFault {
     }
 }
 
+/// How much longer than usual an instance needs.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pace {
+    /// For each restore after its crash.
+    pub restore_ms: u64,
+    /// For each slot's calls.
+    pub slot_ms: u64,
+}
+
+impl Pace {
+    pub(crate) fn restore(self) -> Duration {
+        Duration::from_millis(self.restore_ms)
+    }
+}
+
 /// The service instances of a plan.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -74,13 +93,16 @@ pub struct Instances {
     /// Whether reads change the service's state. It then runs under the rule of edition 2.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_reads: bool,
+    /// The instances that one early request crashes, and their speeds.
+    #[serde(default, with = "crate::faults::plain", skip_serializing_if = "BTreeMap::is_empty")]
+    pub outage: BTreeMap<ReplicaId, Pace>,
 }
 
 impl Instances {
     /// Returns instances with these faults, whose reads change nothing.
     #[must_use]
     pub fn with(faults: BTreeMap<ReplicaId, InstanceFault>) -> Self {
-        Self { faults, counts_reads: false }
+        Self { faults, ..Self::default() }
     }
 
     /// Draws the faults of `n` instances. In four seeds of five, only faulty replicas have faulty
@@ -110,6 +132,13 @@ impl Instances {
                 instances.faults.entry(ReplicaId(replica)).or_insert(InstanceFault::Late);
             }
         }
+        if rng.permille(150) {
+            // Late instances are restored all the time, which would make the run very long.
+            let is_late = instances.faults.values().any(|fault| *fault == InstanceFault::Late);
+            let longest_ms = if is_late { 500 } else { 15_000 };
+            let mut pace = || Pace { restore_ms: rng.below(longest_ms), slot_ms: rng.below(50) };
+            instances.outage = (0..n).map(|replica| (ReplicaId(replica), pace())).collect();
+        }
         instances
     }
 }
@@ -123,6 +152,7 @@ pub struct InstanceHealth {
     f: usize,
     /// With trusted counters, one faulty instance and one late report prevent agreement.
     has_small_quorum: bool,
+    has_outage: bool,
     faults: BTreeMap<ReplicaId, InstanceFault>,
     faulty: BTreeSet<ReplicaId>,
     /// The instances that could not be restored because a disk was unreadable.
@@ -146,6 +176,7 @@ impl InstanceHealth {
             n,
             site_size,
             has_small_quorum,
+            has_outage: plan.instances.as_ref().is_some_and(|it| !it.outage.is_empty()),
             f: plan.faults_max(),
             faults,
             faulty,
@@ -188,7 +219,7 @@ impl InstanceHealth {
         let wrong = wrong.get(wrong.len() / 2).copied().unwrap_or(0);
 
         Tolerance {
-            no_agreement: bad > f || self.has_small_quorum && bad > 0,
+            no_agreement: self.has_outage || bad > f || self.has_small_quorum && bad > 0,
             wrong_answers: wrong > f,
         }
     }
