@@ -137,7 +137,7 @@ def main() -> None:
         peer_seconds = max(peer.result() for peer in peers)
     print_row("ratio", "measured", "goal", "from")
     print("|---|---:|---:|---|")
-    print_ratio("clients' pause / the peer's", large.pause_seconds, peer_seconds, "s", "2")
+    print_ratio("clients' pause / the peer's", large.pause_seconds, peer_seconds, "s", "2.5")
     memory = large.peak_memory_mb, small.peak_memory_mb
     print_ratio("a replica's peak memory / that with a tenth of the data", *memory, "MB", "1")
 

@@ -150,7 +150,14 @@ fn when_all_counters_are_gone_nothing_is_ordered_before_all_machines_are_back() 
         assert_eq!(outcome.failures, [], "seed {seed}");
         let returned = |it: &Operation| it.returned.as_ref().map(|it| it.at);
         let answered = |called: u64, from, to| {
-            let asked = trace.history.iter().filter(|it| it.called >= at_ms(called));
+            let (earlier, later): (Vec<_>, Vec<_>) =
+                trace.history.iter().partition(|it| it.called < at_ms(called));
+            let is_repeat = |it: &Operation| {
+                let key = it.request.field("idempotency-key");
+                key.is_some()
+                    && earlier.iter().any(|old| old.request.field("idempotency-key") == key)
+            };
+            let asked = later.into_iter().filter(|it| !is_repeat(it));
             asked.filter_map(returned).any(|at| (at_ms(from)..at_ms(to)).contains(&at))
         };
         assert!(answered(0, 0, 900) && answered(0, 9_900, 120_000), "seed {seed}");

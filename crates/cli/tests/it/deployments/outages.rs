@@ -70,7 +70,8 @@ fn a_restart_that_would_drop_a_cart_is_held_and_the_log_still_replays() {
     };
     fixture.wait_for_outage();
     wait_longer_for("a hold", REHEARSAL_TIME, || fixture.has_logged("GET /cart no longer shows"));
-    fixture.wait_until_serving();
+    let is_in_step = |at| fixture.status(at).is_some_and(|it| it["copy"]["standing"] == "in-step");
+    wait_for("replays that match", || (0..4).all(is_in_step));
     assert!(!fixture.shows_orders() && fixture.checkpoint(0) == 0);
 }
 
