@@ -243,11 +243,11 @@ select case
   when is_member then format('select %L || count(*)::text from only %I.%I %s',
     E'count\tthe table ' || name || E'\t', nspname, relname, dumped)
   else format('select %L || concat_ws('' '', count(*),
-      sum(hashtextextended(row(%s)::text collate "C", 0))) from only %I.%I t',
+      sum(hashint8extended(hash_array_extended(array[''''%s], 0), 0))) from only %I.%I t',
     E'rows\tthe table ' || name || E'\t',
-    (select string_agg(format('t.%I', attname), ',' order by attname) from pg_attribute
-      where attrelid = relations.oid and attnum > 0 and not attisdropped),
-    nspname, relname)
+    (select string_agg(format(',concat(num_nulls(t.%I), t.%1$I) collate "C"', attname), ''
+      order by attname) from pg_attribute where attrelid = relations.oid and attnum > 0
+      and not attisdropped), nspname, relname)
   end
 from relations where relkind = 'r' or not is_member or dumped is not null
 order by name, nspname \gexec
