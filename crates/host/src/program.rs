@@ -91,7 +91,7 @@ pub use sandbox::{
 pub use system::SystemChanges;
 pub(crate) use versions::image::changes::{Content, Listing, Overlay};
 pub use versions::{
-    env_file::EnvFile,
+    env_file::{EnvFile, Expansion, expanded_variables},
     image::further::check_ports,
     linked::copy_portably,
     root::{Image, ImageConfig, RootArchive, RootId},

@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
-const ALLOWED: [(&str, &[&str]); 23] = [
+const ALLOWED: [(&str, &[&str]); 24] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -24,6 +24,7 @@ const ALLOWED: [(&str, &[&str]); 23] = [
     ("rollup", &["replica", "service", "proof", "crypto"]),
     ("session", &["client", "proof", "system"]),
     ("host", &["system", "client", "gateway", "ledger", "replica", "rollup", "proof", "crypto"]),
+    ("compose", &["host"]),
     (
         "config",
         &[
@@ -56,7 +57,7 @@ const ALLOWED: [(&str, &[&str]); 23] = [
 /// All crates except `cli` and `quorate`.
 const ALL_LIBRARIES: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
-    "session", "system", "host", "config", "node", "audit", "sim", "groups",
+    "session", "system", "host", "config", "node", "audit", "sim", "groups", "compose",
 ];
 
 /// These crates must not depend on any package in [`IO`], not even indirectly.
