@@ -676,7 +676,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          replica. Otherwise copy the data out through the service, and deploy a version that saves \
          it. The hold also ends if two later rehearsals show that data. A replica that could not \
          test tries again by itself, and follows the votes of more than f others. If only a dump \
-         is held, plain checkpoints go on: deploy another script.";
+         is held, plain checkpoints go on: remove the cause, or deploy another script.";
     "dump-script":
         "`--dump` takes `postgres`, `mariadb`, or a file of at most 32 KiB whose first line names \
          its interpreter, as `#!/bin/sh` does. A member that lacks a version's script gets it from \

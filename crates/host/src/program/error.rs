@@ -121,7 +121,10 @@ pub enum ProgramError {
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub enum ScriptFailure {
     /// It has exited with an error.
-    #[error("has failed, and nothing is lost; deploy another script, or --dump none")]
+    #[error(
+        "has failed, and nothing is lost; remove the cause that its output names, or deploy with \
+         --dump none"
+    )]
     Failed,
     /// It was killed after this time.
     #[error(

@@ -139,7 +139,7 @@ impl Hold {
     pub fn reason_against_dump(&self) -> String {
         let Fault { kind, text, routes, .. } = &self.fault;
         if *kind != FaultKind::LostData {
-            return format!("the program does not start from its dump: {text}");
+            return format!("the dump does not work: {text}");
         }
         format!(
             "{}. {}. Or give it up: set discard = {} in [copy]",
