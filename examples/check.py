@@ -26,6 +26,8 @@ JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # p
 DOCTORS_COMMAND = re.compile(r"\nall responses were equal with:\n\n.*\n\n")
 # So does what it tries on the way.
 DOCTORS_PROGRESS = re.compile(r"trying --|checking (two instances|a slow start|replays)")
+# Only a slow rehearsal is announced.
+REHEARSAL_NOTE = "the replica tries this on a copy of the data first"
 
 
 def parse_commands(readme):
@@ -107,6 +109,7 @@ class Shell:
             output = [*results.splitlines(), *err.read_text().splitlines()]
             output = [line for line in output if not JOB_NOTICE.match(line)]
             output = [line for line in output if not DOCTORS_PROGRESS.match(line)]
+            output = [line for line in output if not line.startswith(REHEARSAL_NOTE)]
             is_waiting = is_background(command) and missing_lines(output, expected)
             if not is_waiting or time.monotonic() > deadline:
                 return output, code
