@@ -79,8 +79,8 @@ class StreamView {
    * @param {Clock} clock
    */
   constructor(stream, clock) {
-    /** @type {Stream} */
-    this.stream = stream instanceof StreamView ? stream.stream : stream;
+    /** @type {Stream} that of another view, so that views do not form a chain */
+    this.stream = Reflect.get(stream, "stream") ?? stream;
     this.clock = clock;
     this.key = stream.key;
   }
