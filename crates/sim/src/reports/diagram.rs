@@ -63,7 +63,7 @@ const GROUPS: [(&str, &str, &[&str]); 11] = [
     ("prepare", "#0891b2", &["Prepare", "Prepares", "Poll"]),
     ("commit", "#15803d", &["Commit", "Collected", "SiteAccept", "GroupRecord"]),
     ("cosignature", "#b45309", &["Cosign", "ExecProof", "Stable"]),
-    ("outcome", "#a3a30a", &["Report", "OutcomeReports", "AskAnswer", "Answer"]),
+    ("outcome", "#a3a30a", &["Report", "OutcomeReports", "AskAnswer", "Answer", "Ready"]),
     ("read", "#0f766e", &["AskReads", "ReadReply"]),
     ("view change", "#9333ea", VIEW_CHANGE),
     ("state transfer, rejoin", "#db2777", TRANSFER),
