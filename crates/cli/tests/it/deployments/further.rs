@@ -3,14 +3,14 @@
 use super::Fixture;
 use crate::{
     binary::User,
-    running::{gateway, pid, wait_for},
+    running::{Dev, gateway, pid, wait_for},
 };
 use quorate_host::program::{Mechanism, parent_of};
-use rustix::process::{Signal, getpid, kill_process};
+use rustix::process::{Signal, kill_process};
 use std::{fs, iter::successors, thread};
 
 /// Writes `app.tar`, `cache.tar`, and two releases of the database. The doctor gets `bare.tar`,
-/// which has no volume, and `spared.tar`, a database that [`kill_databases`] does not find.
+/// which has no volume.
 const SAVE: &str = r#"
     mkdir -p root/bin root/etc root/data saved; tools=$(which sh mv); cp $tools root/bin
     cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
@@ -31,7 +31,6 @@ const SAVE: &str = r#"
     save cache "cd /data; $named && exec cache 6379" 6379 0
     save db-1 'exec rows 5432' 5432 1
     save db-2 'exec rows 5432' 5432 2
-    save spared 'exec cache 5432' 5432 1
     volumes=; save bare 'exec front' 80 0"#;
 
 /// Each release adds itself to the count, so that a response shows who has saved and loaded.
@@ -41,13 +40,13 @@ if [ $1 = save ]; then release=${release}00; else release=${release}000; fi
 echo $((count + release)) >count
 ";
 
-/// Kills the databases of the clusters that this process has started.
-fn kill_databases() {
+/// Kills the databases of one cluster. Other tests run the same image at the same time.
+fn kill_databases(dev: &Dev) {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     for id in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()) {
         let mut ancestors = successors(Some(id), |id| parent_of(*id));
         if fs::read(format!("/proc/{id}/comm")).is_ok_and(|name| name == b"rows\n")
-            && ancestors.any(|ancestor| ancestor == getpid().as_raw_pid())
+            && ancestors.any(|ancestor| ancestor.cast_unsigned() == dev.child.id())
         {
             kill_process(pid(id as u64), Signal::KILL).unwrap();
         }
@@ -56,7 +55,7 @@ fn kill_databases() {
 
 #[test]
 fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
-    let Some((fixture, _dev)) = Fixture::start() else { return };
+    let Some((fixture, dev)) = Fixture::start() else { return };
     if !fixture.has("trace") || !fixture.has("namespaces") {
         return;
     }
@@ -79,7 +78,7 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
     thread::scope(|scope| {
         let slow = scope.spawn(|| fixture.user.run(&["curl", "-XPOST", &format!("{url}/slow")]));
         wait_for("the request to begin", || (0..4).all(|replica| waiting(replica).exists()));
-        kill_databases();
+        kill_databases(&dev);
         (0..4).for_each(|replica| fs::remove_file(waiting(replica)).unwrap());
         let response = slow.join().unwrap().stdout;
         assert!(response.contains("copies-silent"), "{response}");
@@ -149,7 +148,7 @@ fn the_doctor_reports_its_progress_and_wants_no_volume_beside_a_database() {
     user.write("front.c", include_str!("front.c"));
     user.shell(SAVE);
     user.write("requests", "{\"method\": \"POST\", \"path\": \"/\"}\n".repeat(3));
-    let options = "--image bare.tar --with db=spared.tar --replay requests --pause 0";
+    let options = "--image bare.tar --with db=db-1.tar --replay requests --pause 0";
     let run = user.line(&format!("doctor determinism {options}")).exits(0);
     let command = run.stdout.lines().find(|line| line.contains("quorate dev")).unwrap();
     assert!(command.contains("--with db=") && command.contains("--checkpoint-entries"), "{run:?}");
