@@ -389,12 +389,15 @@ has_postgres() {
         install_package postgresql
 }
 
+has_mariadb() {
+    { [ -x /usr/sbin/mariadbd ] || install_package mariadb-server; } &&
+        { { command -v busybox && command -v mawk; } > /dev/null || install_package busybox mawk; }
+}
+
 # Dumps and loads random databases with the built-in scripts.
 stage_dumps() {
     has_postgres || skipped "PostgreSQL cannot be installed"
-    [ -x /usr/sbin/mariadbd ] || install_package mariadb-server || skipped "MariaDB is missing"
-    { command -v busybox && command -v mawk; } > /dev/null || install_package busybox mawk ||
-        skipped "BusyBox or mawk is missing"
+    has_mariadb || skipped "MariaDB, BusyBox or mawk is missing"
     local database count=0 dumped
     for database in postgres mariadb; do
         python3 "tests/dumps/$database.py" --seeds "1..$(sample 3 50)" | tee "$LOGS/dumped.log"
@@ -474,6 +477,8 @@ build_cometbft() {
 stage_peers() {
     local count=0
     ! has_postgres || count=$((count + 1))
+    # Later, an installation would compete with real processes.
+    ! has_mariadb || count=$((count + 1))
     if [ "${ALL:-no}" = yes ] && has_go; then
         build_cometbft
         count=$((count + 1))

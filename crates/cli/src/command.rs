@@ -21,6 +21,7 @@ mod join;
 mod keygen;
 mod man;
 mod member;
+mod pack;
 mod policy;
 mod proposals;
 mod propose;
@@ -38,7 +39,7 @@ mod top;
 mod verify;
 mod version;
 
-use crate::{Console, Exit, Failure, Program};
+use crate::{Console, Exit, Failure, Program, setup::compose::TakesCompose};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
@@ -51,6 +52,8 @@ pub(crate) enum Command {
     Member(member::MemberCommand),
     /// Run one replica or one sequencer in the foreground
     Start(start::Start),
+    /// Write a Compose file and its images to one file, for the other operators
+    Pack(pack::Pack),
     /// Deploy a new version of the service's program
     Deploy(deploy::Deploy),
     /// Propose a change of members, and accept it
@@ -136,6 +139,17 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    /// Returns the command, if it takes Compose files in place of options.
+    pub(crate) fn with_compose(&mut self) -> Option<&mut dyn TakesCompose> {
+        match self {
+            Self::Dev(command) => Some(command),
+            Self::Init(command) => Some(command),
+            Self::Deploy(command) => Some(command),
+            Self::Doctor(doctor::Doctor::Determinism(command)) => Some(command),
+            _ => None,
+        }
+    }
+
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         match self {
             Self::Dev(command) => command.run(program, console),
@@ -144,6 +158,7 @@ impl Command {
             Self::Join(command) => command.run(program, console),
             Self::Recover(command) => command.run(program, console),
             Self::Start(command) => command.run(program, console),
+            Self::Pack(command) => command.run(console),
             Self::Deploy(command) => command.run(console),
             Self::Propose(command) => command.run(console),
             Self::Proposals(command) => command.run(console),

@@ -106,6 +106,9 @@ fn differing_part(own: &str, stored: &str) -> String {
     if Profile::of(own).env_file != Profile::of(stored).env_file {
         return "It has another --env-file".to_owned();
     }
+    if Profile::of(own).bundle != Profile::of(stored).bundle {
+        return "It has another Compose file".to_owned();
+    }
     if Profile::of(own).root == root {
         return "The line differs".to_owned();
     }

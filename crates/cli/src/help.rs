@@ -12,7 +12,7 @@ const TASKS: [(&str, &[&str]); 9] = [
         "Send requests and check answers",
         &["curl", "proxy", "verify", "receipt", "policy", "keygen"],
     ),
-    ("Set up and run a cluster", &["member", "init", "start", "deploy", "groups"]),
+    ("Set up and run a cluster", &["member", "init", "start", "pack", "deploy", "groups"]),
     ("Change the members", &["propose", "proposals", "accept", "withdraw", "join", "recover"]),
     ("Watch and repair a cluster", &["status", "top", "evidence", "accept-difference"]),
     ("Back up and audit", &["snapshot", "restore", "archive", "audit"]),

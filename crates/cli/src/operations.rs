@@ -27,11 +27,12 @@ const REQUEST_TIMEOUT: Duration = Duration::MAX;
 pub(crate) struct TargetArguments {
     /// The quorate.toml of this organisation's replica, which runs on this machine. `deploy` also
     /// takes a sequencer's, or one for each group [default without a URL: $QUORATE_CONFIG]
-    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) config: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) cacert: CacertArgument,
-    /// A gateway of a cluster on this machine [default: `http://127.0.0.1:7400`]
+    /// Each command has its own argument for this gateway of a cluster on this machine.
+    #[arg(skip)]
     pub(crate) url: Option<String>,
 }
 
@@ -117,6 +118,8 @@ pub(crate) struct TargetReplicas {
     pub(crate) peers: Vec<Endpoint>,
     /// The key folder and the chain's origin, if requests must be signed.
     pub(crate) keys: Option<(PathBuf, String)>,
+    /// The folder of an operator's own program, beside which its versions are.
+    pub(crate) program_home: Option<PathBuf>,
     /// The committee, if the request goes to all replicas.
     committee: Option<Committee>,
     /// The replica of each listener, unless its site has no part in a quorum now.
@@ -134,6 +137,7 @@ impl TargetReplicas {
                 .collect(),
             operations: vec![listener(config.file().listen.operations)?],
             keys: Some((config.keys(), config.policy().origin_text().to_owned())),
+            program_home: config.program().map(|plan| plan.home.clone()),
             committee: None,
             group: config.policy().group().map(|it| it.to_string()),
             voters: vec![Some(config.me())],
@@ -162,6 +166,7 @@ impl TargetReplicas {
             peers: operations.clone(),
             operations,
             keys: None,
+            program_home: None,
             group: status.group.clone(),
             committee: Some(committee),
             voters: ids.map(|id| (!is_silent(id)).then_some(ReplicaId(id))).collect(),
@@ -227,15 +232,16 @@ mod tests {
 
     #[test]
     fn the_own_member_is_selected_and_named_only_without_another_target() {
-        let select = |arguments: &[&str]| {
+        let select = |arguments: &[&str], url: Option<&str>| {
             let command = TargetArguments::augment_args(clap::Command::new("deploy"));
             let matches = command.no_binary_name(true).get_matches_from(arguments);
             let mut target = TargetArguments::from_arg_matches(&matches).unwrap();
+            target.url = url.map(str::to_owned);
             (target.default_to(Some("own.toml".into())), target.config)
         };
         let note = "using $QUORATE_CONFIG own.toml".to_owned();
-        assert_eq!(select(&[]), (Some(note), vec!["own.toml".into()]));
-        assert_eq!(select(&["--config", "other.toml"]), (None, vec!["other.toml".into()]));
-        assert_eq!(select(&["http://127.0.0.1:7401"]), (None, vec![]));
+        assert_eq!(select(&[], None), (Some(note), vec!["own.toml".into()]));
+        assert_eq!(select(&["--config", "other.toml"], None), (None, vec!["other.toml".into()]));
+        assert_eq!(select(&[], Some("http://127.0.0.1:7401")), (None, vec![]));
     }
 }

@@ -6,7 +6,7 @@ use quorate_config::{
     Config,
     init::{FurtherSpec, ImageSpec, ProgramSpec},
 };
-use quorate_host::program::{DumpScript, FurtherImage, Image, ProgramPlan, parse_digest};
+use quorate_host::program::{Bundle, DumpScript, FurtherImage, Image, ProgramPlan, parse_digest};
 use std::{
     collections::BTreeMap,
     fs,
@@ -38,7 +38,8 @@ pub(crate) fn first_version(
     let parts = parts.iter().filter_map(|(name, path)| Some((*name, path.as_ref()?)));
     let images = plan.further.images.values().map(|path| ("--with", path));
     let scripts = plan.further.scripts.iter().map(|path| ("--dump", path));
-    let parts = Vec::from_iter(parts.chain(images).chain(scripts));
+    let bundle = plan.further.bundle.iter().map(|path| ("the services' settings", path));
+    let parts = Vec::from_iter(parts.chain(bundle).chain(images).chain(scripts));
     if let Some((_, path)) = parts.iter().find(|(_, path)| !is_in_folder(saved, path)) {
         let warning = format!(
             "{} is missing, or lies outside the folder of --config; put it there, or pass the \
@@ -68,6 +69,13 @@ pub(crate) fn first_version(
         root,
         image,
         env_file: setup::read_env_file(plan.env_file.as_deref())?,
+        bundle: plan
+            .further
+            .bundle
+            .as_deref()
+            .map(Bundle::read)
+            .transpose()
+            .map_err(setup::refusal)?,
         further: read_further(plan)?,
         scripts: read_scripts(plan)?,
         dump_entries: rules.dump.and_then(|dump| dump.entries),

@@ -1,6 +1,7 @@
 //! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
 
 mod agreement;
+pub(crate) mod compose;
 mod dumps;
 mod further;
 mod image;
@@ -17,6 +18,8 @@ pub(crate) use root::{check_apart, check_root, read_env_file, read_root, warn_of
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use clap::ArgGroup;
+use compose::{ComposeArguments, ComposeFiles};
+use quorate_compose::Application;
 use quorate_config::{
     AnswerRules, ConfigFile, InitError, InstanceTable, create_service, init::ProgramSpec,
     is_external,
@@ -131,6 +134,21 @@ pub(crate) struct ProgramArguments {
 }
 
 impl ProgramArguments {
+    /// Returns the Compose files of a command with these options.
+    pub(crate) fn take_files(&mut self, named: &mut ComposeArguments) -> ComposeFiles {
+        ComposeFiles::new(std::mem::take(&mut named.compose), &mut self.env_file)
+    }
+
+    /// Replaces the options for images with what those files describe.
+    pub(crate) fn adopt(&mut self, application: Application) {
+        self.dumps.adopt(&application);
+        self.image.adopt(application);
+    }
+
+    pub(crate) fn application(&self) -> Option<&Application> {
+        self.image.application()
+    }
+
     /// Whether the options name a program that the replicas run.
     fn is_given(&self) -> bool {
         self.run.is_some() || self.image.is_given()
@@ -145,7 +163,7 @@ impl ProgramArguments {
         let Some((image, _)) = self.image.asked()? else {
             return Ok((self.run.clone(), read_root(self.root.as_deref())?));
         };
-        let line = image.line(self.run.as_deref()).map_err(refusal)?;
+        let line = self.image.line(image, self.run.as_deref())?;
         Ok((Some(line), Some(image.archive.clone())))
     }
 
@@ -153,7 +171,7 @@ impl ProgramArguments {
     pub(crate) fn replay_options(&self) -> [(&'static str, bool); 9] {
         [
             ("--dump", self.dumps.is_given()),
-            ("--image", self.image.is_given()),
+            ("--image or a Compose file", self.image.is_given()),
             ("--root", self.root.is_some()),
             ("--env-file", self.env_file.is_some()),
             ("--read-route", !self.read_route.is_empty()),
@@ -224,7 +242,11 @@ impl ProgramArguments {
         let env_file = self.variables()?.map(|file| file.hash());
         let further = table.further_images();
         let with = FurtherImage::inherit(&self.image.further()?.rules, &further);
+        let bundle = self.application().map(|application| application.bundle.hash());
+        let has_other_services =
+            bundle != first.bundle_hash() || has_other_root || with != Ok(further.clone());
         let own = [
+            ("Compose file", bundle.is_some() && has_other_services),
             ("--with", with != Ok(further)),
             ("--image", self.image.is_given() && has_other_root),
             ("--root", self.root.is_some() && has_other_root),
@@ -296,6 +318,7 @@ impl ProgramArguments {
             root,
             image: self.image.spec(self.run.as_deref())?,
             env_file: self.variables()?,
+            bundle: self.application().map(|application| application.bundle.clone()),
             further: self.image.further()?.specs().map_err(refusal)?,
             scripts: self.dumps.scripts()?,
             dump_entries: self.dumps.entries(),

@@ -118,7 +118,9 @@ impl Authorities {
         Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
     }
 
-    fn path(&self) -> Option<PathBuf> {
+    /// Returns their file, if there is one.
+    #[must_use]
+    pub fn path(&self) -> Option<PathBuf> {
         let from_env = env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
         let system_bundle = || SYSTEM_BUNDLES.iter().map(Path::new).find(|path| path.is_file());
         self.file

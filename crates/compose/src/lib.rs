@@ -1,8 +1,18 @@
-//! Reads Compose files into one tree. Only commands do that, so no log depends on YAML.
+//! Translates Compose files into a version. Only commands do that, so no log depends on YAML.
+//!
+//! Every key is honoured, known to be harmless, or refused. One refusal names all problems, before
+//! any image is read, and quotes no value. `docs/reference/compose.md` has the rules.
 //!
 //! | module | job |
 //! |---|---|
-//! | this one | takes each file through the steps below |
+//! | `application` | adds the images to a draft, and orders its services |
+//! | `packed` | writes an application to one file, and reads that |
+//! | `findings` | merges and writes the doctor's file |
+//! | `draft` | chooses the active services, and the one that gets the requests |
+//! | `service`, `mounts`, `sources` | translate one service, its mounts, and the files in those |
+//! | `keys`, `item` | say which keys are known, and collect problems and notes |
+//! | `images`, `registry`, `reference` | find an image by its name, and keep a copy |
+//! | `project` | takes each file through the steps below |
 //! | `yaml` | builds a file's tree, with aliases resolved |
 //! | `variables` | knows the shell's variables and those of `.env` |
 //! | `interpolation` | replaces `${NAME}` in a text |
@@ -10,85 +20,94 @@
 //! | `merge` | lays one file over another |
 //! | `tree` | holds the result, and says where a problem is |
 
+mod application;
+mod draft;
+mod findings;
+mod images;
 mod interpolation;
+mod item;
+mod keys;
 mod long_syntax;
 mod merge;
+mod mounts;
+mod packed;
+mod project;
+mod reference;
+mod registry;
+mod service;
+mod sources;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod variables;
 mod yaml;
 
-pub use tree::{Node, Place, Problem, Value};
-pub use variables::Variables;
+pub use application::Application;
+pub use findings::{Finding, Findings, FindingsFile};
+pub use tree::{Place, Problem};
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io::Read as _,
-    path::{Path, PathBuf},
-};
+use indicatif::ProgressBar;
+use std::path::PathBuf;
+use thiserror::Error;
 
-/// The longest Compose file, or file of variables.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The command that reads the files.
+pub trait Caller: Sync {
+    /// Returns the value of each variable of the shell.
+    fn shell(&self) -> std::collections::BTreeMap<String, String>;
 
-/// The merged files.
-#[derive(Debug)]
-pub struct Project {
-    /// Their tree, in the long syntax.
-    pub root: Node,
-    /// The variables that they could use.
-    pub variables: Variables,
-    /// A file that Docker would merge without being told, and that was not named.
-    pub unread_override: Option<PathBuf>,
-}
-
-impl Project {
-    /// Reads and merges files in their order. `env_file` replaces the `.env` beside the first.
+    /// Checks a key of `x-quorate` at the top, which stands for the option with this name.
     ///
     /// # Errors
-    /// The problems of all files.
-    pub fn read(
-        first: &Path,
-        later: &[PathBuf],
-        env_file: Option<&Path>,
-        shell: BTreeMap<String, String>,
-    ) -> Result<Self, Vec<Problem>> {
-        let default_env_file = first.with_file_name(".env");
-        let env_file = env_file.or(default_env_file.is_file().then_some(&default_env_file));
-        let mut variables = Variables::new(shell, env_file).map_err(|problem| vec![problem])?;
-        let mut problems = Vec::new();
-        let mut root = Node::new(Place::of(first), Value::Map(BTreeMap::new()));
-        for path in std::iter::once(first).chain(later.iter().map(PathBuf::as_path)) {
-            match read_file(path).and_then(|bytes| yaml::parse(&bytes, Place::of(path))) {
-                Ok(mut tree) => {
-                    variables.interpolate(&mut tree, "", &mut problems);
-                    long_syntax::write_out(&mut tree, &mut problems);
-                    merge::lay_over(&mut root, tree, &[]);
-                }
-                Err(problem) => problems.push(problem),
-            }
-        }
-        if !problems.is_empty() {
-            return Err(problems);
-        }
-        Ok(Self { root, variables, unread_override: find_override(first, later) })
+    /// If there is no such option, or it does not take these values.
+    fn check_option(&self, name: &str, values: &[String]) -> Result<(), String>;
+
+    /// Tells the user something.
+    fn note(&self, text: &str);
+
+    /// Returns a bar for a download of this many bytes.
+    fn progress_bar(&self, bytes: u64) -> ProgressBar;
+}
+
+/// Why files give no version.
+#[derive(Clone, Debug, Error)]
+pub enum Error {
+    /// All that is wrong with them.
+    #[error("{}", list(.0))]
+    Problems(Vec<Problem>),
+    /// A service's image cannot be had.
+    #[error("the image of {service:?}: {reason}")]
+    Image {
+        /// The first service that has it.
+        service: String,
+        /// The cause, and what to do.
+        reason: String,
+    },
+    /// A packed file cannot be read or written.
+    #[error("{}: {reason}", path.display())]
+    Packed {
+        /// The file.
+        path: PathBuf,
+        /// The cause, and what to do.
+        reason: String,
+    },
+}
+
+fn list(problems: &[Problem]) -> String {
+    let lines = Vec::from_iter(problems.iter().map(ToString::to_string));
+    match &lines[..] {
+        [line] => line.clone(),
+        _ => format!("the Compose files have {} problems:\n  {}", lines.len(), lines.join("\n  ")),
     }
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, Problem> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    match read {
-        Ok(length) if length as u64 <= FILE_BYTES_MAX => Ok(bytes),
-        Ok(_) => Err(Place::of(path).problem("", "it is longer than 1 MiB")),
-        Err(error) => Err(Place::of(path).problem("", error)),
+impl Error {
+    /// A stable code that `quorate explain` knows.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Problems(_) => "compose",
+            Self::Image { .. } => "compose-image",
+            Self::Packed { .. } => "compose-packed",
+        }
     }
 }
-
-fn find_override(first: &Path, later: &[PathBuf]) -> Option<PathBuf> {
-    let candidates = ["override.yaml", "override.yml"].map(|ending| first.with_extension(ending));
-    let is_named = |path: &PathBuf| later.iter().any(|it| it.file_name() == path.file_name());
-    candidates.into_iter().find(|path| path.is_file() && !is_named(path))
-}
-
-#[cfg(test)]
-mod tests;

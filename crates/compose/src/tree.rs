@@ -56,7 +56,7 @@ pub(crate) fn key_below(parent: &str, name: &str) -> String {
 
 /// What a node holds.
 #[derive(Clone, Debug)]
-pub enum Value {
+pub(crate) enum Value {
     /// An unquoted `null` or `~`, or nothing.
     Null,
     /// Any other scalar, as it was written. So `1.10` and `no` stay what they are.
@@ -79,11 +79,9 @@ pub(crate) enum Layering {
 
 /// A value with its place. Below a mapping, that is the line of its key.
 #[derive(Clone, Debug)]
-pub struct Node {
-    /// Where it was written.
-    pub place: Place,
-    /// What it holds.
-    pub value: Value,
+pub(crate) struct Node {
+    pub(crate) place: Place,
+    pub(crate) value: Value,
     pub(crate) layering: Layering,
 }
 
@@ -93,17 +91,30 @@ impl Node {
     }
 
     /// Returns the child under a key, if this is a mapping that has it.
-    #[must_use]
-    pub fn get(&self, key: &str) -> Option<&Self> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
         let Value::Map(children) = &self.value else { return None };
         children.get(key)
     }
 
     /// Returns its text, if it is a scalar.
-    #[must_use]
-    pub fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         let Value::Text(text) = &self.value else { return None };
         Some(text)
+    }
+
+    /// Returns the children of a mapping.
+    pub(crate) fn children(&self) -> impl Iterator<Item = (&String, &Self)> {
+        let children = if let Value::Map(children) = &self.value { Some(children) } else { None };
+        children.into_iter().flatten()
+    }
+
+    /// Returns all texts in a scalar or in nested lists.
+    pub(crate) fn texts(&self) -> Vec<String> {
+        match &self.value {
+            Value::Text(text) => vec![text.clone()],
+            Value::List(items) => items.iter().flat_map(Self::texts).collect(),
+            Value::Null | Value::Map(_) => Vec::new(),
+        }
     }
 
     pub(crate) fn children_mut(&mut self) -> impl Iterator<Item = (&String, &mut Self)> {

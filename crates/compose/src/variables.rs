@@ -2,7 +2,7 @@
 
 use crate::{
     interpolation::{Lookup, interpolate},
-    read_file,
+    project::read_file,
     tree::{Node, Place, Problem, Value, key_below},
 };
 use quorate_host::program::{Expansion, expanded_variables};
@@ -17,14 +17,14 @@ const INSERTED_BYTES_MAX: usize = 16 << 20;
 
 /// The shell's variables, which win, and those of `.env`.
 #[derive(Default)]
-pub struct Variables {
+pub(crate) struct Variables {
     shell: BTreeMap<String, String>,
     of_file: BTreeMap<String, String>,
     inserted_bytes: usize,
     /// The names that were taken from the shell. Their values enter the version.
-    pub taken_from_shell: BTreeSet<String>,
+    pub(crate) taken_from_shell: BTreeSet<String>,
     /// The names that were used without being set.
-    pub unset: BTreeSet<String>,
+    pub(crate) unset: BTreeSet<String>,
 }
 
 /// Shows no value.
@@ -53,10 +53,7 @@ impl Variables {
     }
 
     /// Reads a file of variables, such as a service's `env_file`.
-    ///
-    /// # Errors
-    /// If it cannot be read, or has an invalid line.
-    pub fn read_file(&mut self, path: &Path) -> Result<BTreeMap<String, String>, Problem> {
+    pub(crate) fn read_file(&mut self, path: &Path) -> Result<BTreeMap<String, String>, Problem> {
         let values = expanded_variables(&read_file(path)?, self);
         values.map_err(|reason| Place::of(path).problem("", reason))
     }
@@ -80,11 +77,16 @@ impl Variables {
         }
     }
 
-    fn get(&mut self, name: &str) -> Option<&String> {
+    /// Returns a variable whose value enters no version.
+    pub(crate) fn setting(&self, name: &str) -> Option<&String> {
+        self.shell.get(name).or_else(|| self.of_file.get(name))
+    }
+
+    pub(crate) fn get(&mut self, name: &str) -> Option<&String> {
         if self.shell.contains_key(name) {
             self.taken_from_shell.insert(name.to_owned());
         }
-        self.shell.get(name).or_else(|| self.of_file.get(name))
+        self.setting(name)
     }
 }
 

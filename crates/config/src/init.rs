@@ -35,7 +35,7 @@ use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
 use quorate_host::program::{
-    DumpRules, DumpScript, EnvFile, FilesError, FurtherImage, Image, ImageRules, Mechanism,
+    Bundle, DumpRules, DumpScript, EnvFile, FilesError, FurtherImage, Image, ImageRules, Mechanism,
     Profile, Readiness, RootArchive, copy_portably,
 };
 use quorate_ledger::{DiskError, WalError};
@@ -79,6 +79,9 @@ pub(crate) const ROOT_FILE: &str = "root.tar";
 /// The file beside it, with the first version's variables.
 pub(crate) const ENV_FILE: &str = "program.env";
 
+/// The file beside it, with the first version's bundle.
+pub(crate) const BUNDLE_FILE: &str = "services.bundle";
+
 /// The initial `copy.call_timeout_ms` for a program. When all replicas share a machine, a login
 /// with a slow password hash takes seconds, and would time out on all of them.
 pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
@@ -99,7 +102,9 @@ pub struct ProgramSpec {
     pub image: Option<ImageSpec>,
     /// The program's own environment variables.
     pub env_file: Option<EnvFile>,
-    /// The images that start before it.
+    /// The settings of its services, if it has a Compose file.
+    pub bundle: Option<Bundle>,
+    /// The images that run beside it.
     pub further: Vec<FurtherSpec>,
     /// The dump scripts, by the names of their images.
     pub scripts: BTreeMap<String, DumpScript>,
@@ -164,6 +169,7 @@ impl ProgramSpec {
     pub fn rules(&self) -> Profile {
         let defaults =
             Mechanism::DEFAULT.into_iter().chain(self.has_outbox.then_some(Mechanism::Offline));
+        let defaults = defaults.chain(self.has_worker().then_some(Mechanism::Timers));
         let mechanisms = self.mechanisms.clone().unwrap_or_else(|| defaults.collect());
         let edition = self.edition.unwrap_or(Profile::NEWEST.edition);
         let root = self.root.as_ref().map(|root| root.id.hash().to_string());
@@ -174,8 +180,31 @@ impl ProgramSpec {
         let dump = DumpRules::inherit(Some(asked.in_edition(edition)), None);
         let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
         let own_ports = self.own_ports.clone();
-        Profile { edition, root, image, env_file, with, dump, own_ports, ..Profile::NEWEST }
+        let bundle = self.bundle.as_ref().map(|bundle| bundle.hash().to_string());
+        Profile { edition, root, image, env_file, bundle, with, dump, own_ports, ..Profile::NEWEST }
             .with(mechanisms, self.replace.clone())
+    }
+
+    /// A worker acts outside of requests, so only `timers` make its instances agree.
+    fn has_worker(&self) -> bool {
+        let bundle = self.bundle.as_ref();
+        self.further.iter().any(|spec| spec.rules.is_worker(&spec.image.config, bundle))
+    }
+
+    /// Returns the name of a further image's copy. Services share that of their image.
+    fn file_name_of(&self, further: &FurtherSpec) -> String {
+        let id = further.image.archive.id;
+        if self.bundle.is_none() {
+            return further.file_name();
+        }
+        if self.root.as_ref().is_some_and(|root| root.id == id) {
+            return ROOT_FILE.to_owned();
+        }
+        self.further
+            .iter()
+            .find(|first| first.image.archive.id == id)
+            .unwrap_or(further)
+            .file_name()
     }
 
     /// Whether this is a version. Otherwise it has only the timeouts of a new member, which will
@@ -447,7 +476,7 @@ pub(crate) fn copy_inputs(
     {
         root.copy_to(&staged.join(ROOT_FILE))?;
     }
-    for spec in &program.further {
+    for spec in program.further.iter().filter(|it| program.file_name_of(it) == it.file_name()) {
         if program.copies_files && is_missing(&spec.file_name()) {
             spec.image.archive.copy_to(&staged.join(spec.file_name()))?;
         }
@@ -458,6 +487,12 @@ pub(crate) fn copy_inputs(
     {
         let path = staged.join(ENV_FILE);
         file.write(&path).map_err(unwritable(&path))?;
+    }
+    if let Some(bundle) = &program.bundle
+        && is_missing(BUNDLE_FILE)
+    {
+        let path = staged.join(BUNDLE_FILE);
+        bundle.write(&path).map_err(unwritable(&path))?;
     }
     for (name, script) in program.own_scripts().filter(|(name, _script)| is_missing(name)) {
         let path = staged.join(name);
@@ -613,7 +648,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
         if program.copies_files { copy.into() } else { original.clone() }
     };
     let archive_of = |spec: &FurtherSpec| {
-        (spec.rules.name.clone(), place(&spec.file_name(), &spec.image.archive.path))
+        (spec.rules.name.clone(), place(&program.file_name_of(spec), &spec.image.archive.path))
     };
     let run_of = |spec: &FurtherSpec| Some((spec.rules.name.clone(), spec.rules.run.clone()?));
     InstanceTable {
@@ -627,6 +662,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
         start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
         root: program.root.as_ref().map(|root| place(ROOT_FILE, &root.path)),
         env_file: program.env_file.is_some().then(|| ENV_FILE.into()),
+        bundle: program.bundle.is_some().then(|| BUNDLE_FILE.into()),
         dump_scripts: program.own_scripts().map(|(name, _script)| name.into()).collect(),
         files: program.files.as_ref().map(|files| place(PROGRAM_DIR, files)),
         call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),

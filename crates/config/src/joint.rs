@@ -30,8 +30,8 @@ pub use public::PublicMember;
 use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        ClusterPlan, ENV_FILE, FurtherSpec, InitError, NewCluster, POLICY_FILE, PORT_STEP,
-        PROGRAM_DIR, ProgramSpec, ROOT_FILE, add_layer2, begin_staging, check_absent,
+        BUNDLE_FILE, ClusterPlan, ENV_FILE, FurtherSpec, InitError, NewCluster, POLICY_FILE,
+        PORT_STEP, PROGRAM_DIR, ProgramSpec, ROOT_FILE, add_layer2, begin_staging, check_absent,
         commit_staging, config_file, config_text, copy_inputs, copy_program, groups::Division,
         write_new,
     },
@@ -339,6 +339,7 @@ fn advice(plan: &ClusterPlan) -> String {
         PROGRAM_DIR,
         ROOT_FILE,
         ENV_FILE,
+        BUNDLE_FILE,
         "data",
     ];
     let inputs = plan.program.iter().flat_map(ProgramSpec::own_scripts).map(|(name, _script)| name);

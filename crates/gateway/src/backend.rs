@@ -203,6 +203,9 @@ pub struct NewVersion {
     /// The file with the variables whose hash `run` names. The replica must be able to read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env_file: Option<PathBuf>,
+    /// The file with the bundle whose hash `run` names. The replica must be able to read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bundle: Option<PathBuf>,
     /// The archives of the further images that `run` names. The replica must be able to read them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<String, PathBuf>,
@@ -275,6 +278,12 @@ pub struct StagedVersion {
     /// What a switch to it would remove from the program's folder.
     #[serde(default)]
     pub removes: RemovedFiles,
+    /// For a version from a Compose file: what it changes, without any secret value.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<String>,
+    /// The changed variables among those that a database reads only at its first start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_passwords: Vec<String>,
     /// What becomes of the running version's start, if that version had executed no request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<UnusedStart>,

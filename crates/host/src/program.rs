@@ -91,8 +91,9 @@ pub use sandbox::{
 pub use system::SystemChanges;
 pub(crate) use versions::image::changes::{Content, Listing, Overlay};
 pub use versions::{
+    bundle::{Bundle, BundleContents, FileTree, Mount, Service, VersionChanges},
     env_file::{EnvFile, Expansion, expanded_variables},
-    image::further::check_ports,
+    image::{further::check_ports, split_command},
     linked::copy_portably,
     root::{Image, ImageConfig, RootArchive, RootId},
     scripts::DumpScript,

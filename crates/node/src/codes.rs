@@ -344,6 +344,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          export them first, and import them again. A volume keeps its files when the image \
          changes, so it should hold no code. The operations listener and the log name the folder. \
          /tmp, /run, logs and folders named `cache` or `sessions` cause no warning.";
+    "program-bundle":
+        "The file with the settings and the mounted files of a Compose file's services is missing \
+         or damaged. A member that shares versions fetches it again. Otherwise deploy the \
+         version's Compose file, or its packed file, at this member.";
     "program-env-file":
         "The file of --env-file cannot be used, and the message names the line. Each line is \
          NAME=VALUE, which may follow `export`. Quotes around a value are removed, and ` #` begins \

@@ -24,7 +24,7 @@ const ALLOWED: [(&str, &[&str]); 24] = [
     ("rollup", &["replica", "service", "proof", "crypto"]),
     ("session", &["client", "proof", "system"]),
     ("host", &["system", "client", "gateway", "ledger", "replica", "rollup", "proof", "crypto"]),
-    ("compose", &["host"]),
+    ("compose", &["host", "system", "client", "proof"]),
     (
         "config",
         &[

@@ -47,6 +47,9 @@ pub(crate) struct AcceptDifference {
     path: Option<String>,
     #[command(flatten)]
     target: TargetArguments,
+    /// A gateway of a cluster on this machine [default: `http://127.0.0.1:7400`]
+    #[arg(conflicts_with = "config")]
+    url: Option<String>,
 }
 
 /// A replica whose acceptance is in the log.
@@ -72,6 +75,7 @@ enum Progress {
 impl AcceptDifference {
     /// Records the acceptance, and waits for the replay if it takes effect.
     pub(crate) fn run(mut self, console: &Console) -> Result<Exit, Failure> {
+        self.target.url = self.url.take();
         self.target.default_to_own_member(console);
         block_on(async {
             let target = self.target.replicas().await?;

@@ -1,23 +1,26 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
 mod checkpoint;
+mod handed;
 mod hints;
 mod proposal;
 mod rehearsal;
 mod rollout;
 mod rules;
 mod sequencer;
-mod variables;
 
 use crate::{
     Console, Exit, Failure,
     files::load_sequencer,
     operations::{TargetArguments, TargetReplicas},
     runtime::block_on,
+    setup::compose::{self, ComposeFiles, TakesCompose},
     status::{self, acceptances_text},
 };
+use handed::Handed;
 use proposal::{Proposal, is_deployed};
 use quorate_client::{Authorities, Endpoint};
+use quorate_compose::Application;
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
 use quorate_host::program::{
@@ -31,7 +34,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
-use variables::HandedVariables;
 
 /// How long the command waits for the new version to run. With layer 2, the version begins only at
 /// its record, which takes 12 s if no sequencer leads.
@@ -43,11 +45,10 @@ const POLL_PERIOD: Duration = Duration::from_millis(250);
 /// The error code for a program that listens, but has not printed that it is ready.
 const NOT_READY: &str = "program-not-ready";
 
-/// One of these options says what to deploy.
-const SOURCES: [&str; 3] = ["image", "run", "again"];
-
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
+    quorate deploy compose.yaml\n  \
+    quorate deploy shop-2.version --config replica/quorate.toml\n  \
     quorate deploy --config replica/quorate.toml --image shop-2.tar\n  \
     quorate deploy --run 'flask --app shop run --port {port}' --files shop\n  \
     quorate deploy --config replica/quorate.toml --files shop-2 \\\n    \
@@ -61,9 +62,12 @@ const SOURCES: [&str; 3] = ["image", "run", "again"];
     To take an acceptance back before that, deploy the running version.\n\n\
     With layer 2, the sequencers' operators run the command too, each with its own --config.\n\
     That only stores the version: the replicas decide when it runs.")]
-#[command(group(clap::ArgGroup::new("program").args(["run", "image"]).multiple(true)))]
-#[command(group(clap::ArgGroup::new("source").args(SOURCES).multiple(true).required(true)))]
+#[command(group(clap::ArgGroup::new("program").args(["run", "image", "sources"]).multiple(true)))]
 pub(crate) struct Deploy {
+    /// Compose files, or one file of `quorate pack`; --env-file then replaces their .env. A URL
+    /// names a gateway of a cluster on this machine [default: `http://127.0.0.1:7400`]
+    #[arg(value_name = "FILE|URL")]
+    sources: Vec<String>,
     #[command(flatten)]
     image: crate::setup::ImageArguments,
     /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`.
@@ -140,6 +144,40 @@ enum Progress {
     Kept,
 }
 
+impl TakesCompose for Deploy {
+    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
+        let has_options = self.run.is_some() || self.image.is_given() || self.again.is_some();
+        let is_url = |text: &String| {
+            text.contains("://") || has_options && !compose::has_compose_name(Path::new(text))
+        };
+        let (mut urls, files): (Vec<_>, Vec<_>) = self.sources.drain(..).partition(is_url);
+        self.target.url = urls.pop();
+        let has_own_files = self.files.is_some() || self.root.is_some() || self.image.has_options();
+        let mistake = if !urls.is_empty()
+            || self.target.url.is_some() && !self.target.config.is_empty()
+        {
+            "name one URL, or else --config"
+        } else if files.is_empty() && !has_options {
+            "say what to deploy: a Compose file, a packed file, --image, --run or --again"
+        } else if !files.is_empty() && (has_options || has_own_files) {
+            "a Compose file is a whole version, so omit --again, --run, --files and the options for images"
+        } else {
+            return Ok(ComposeFiles::new(
+                files.iter().map(Into::into).collect(),
+                &mut self.env_file,
+            ));
+        };
+        Err(Failure::usage("arguments", mistake))
+    }
+
+    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
+        application.check_has_volume().map_err(compose::refusal)?;
+        self.dumps.adopt(&application);
+        self.image.adopt(application);
+        Ok(())
+    }
+}
+
 impl Deploy {
     /// Proposes the version, or accepts it.
     pub(crate) fn run(mut self, console: &Console) -> Result<Exit, Failure> {
@@ -208,12 +246,17 @@ impl Deploy {
             console.line(format_args!("group     {group}"));
         }
         let keys = target.keys.as_ref().map(|(keys, _origin)| keys.as_path());
-        let (request, _handed) = self.request(variables, keys)?;
+        let (mut request, mut handed) = self.request(variables, keys)?;
+        if let Some((application, home)) =
+            self.image.application().zip(target.program_home.as_ref())
+        {
+            handed.images(home, application.images.values().map(|it| &it.archive), &mut request)?;
+        }
         let authorities = self.target.cacert.authorities();
         let lacks_version =
             rules::check_replicas(&target.operations, &authorities, &request, console).await?;
         rules::warn_of_lost_files(&target.operations, &request, console).await;
-        if let Some((image, rules)) = self.image.asked()? {
+        if let (Some((image, rules)), None) = (self.image.asked()?, self.image.application()) {
             if rules.port.is_none() {
                 let exposed = image.config.exposed_ports();
                 rules::warn_of_kept_port(&target.operations, &authorities, &exposed, console).await;
@@ -235,7 +278,9 @@ impl Deploy {
     ) -> Result<(), Failure> {
         let Proposal { target, authorities, .. } = *proposal;
         let (staged, reached) = proposal.run(&mut request, console).await?;
-        let StagedVersion { version, is_running, withdraws, rehearsal, checkpoint, .. } = staged;
+        let StagedVersion {
+            version, is_running, withdraws, rehearsal, checkpoint, changes, ..
+        } = staged;
         if !console.is_json() {
             console.line(format_args!("version   {version}"));
         }
@@ -257,6 +302,9 @@ impl Deploy {
         }
         let (mut json, text) = describe(&progress);
         json["version"] = version.as_str().into();
+        if !changes.is_empty() {
+            json["changes"] = json!(changes);
+        }
         if withdraws {
             json["withdrawn"] = true.into();
         }
@@ -295,6 +343,11 @@ impl Deploy {
                 String::from_iter(self.discard.iter().map(discard))
             );
         }
+        if self.image.application().is_some() {
+            return "the other operators must deploy the same version; `quorate pack` makes one \
+                    file for them"
+                .to_owned();
+        }
         "the other operators must run the same command; if they get a different version, their \
          image, command line, files, root or variables differ"
             .to_owned()
@@ -323,12 +376,12 @@ impl Deploy {
         &self,
         variables: Option<&EnvFile>,
         keys: Option<&Path>,
-    ) -> Result<(NewVersion, Option<HandedVariables>), Failure> {
+    ) -> Result<(NewVersion, Handed), Failure> {
         let mut asked = self.asked_rules()?;
         let mut line = self.run.clone().unwrap_or_default();
         let mut archive = crate::setup::read_root(self.root.as_deref())?;
         if let Some((image, rules)) = self.image.asked()? {
-            line = image.line(self.run.as_deref()).map_err(crate::setup::refusal)?;
+            line = self.image.line(image, self.run.as_deref())?;
             (archive, asked.image) = (Some(image.archive.clone()), Some(rules));
         }
         let set = |hash: Option<Digest>| {
@@ -347,8 +400,9 @@ impl Deploy {
         let default_files = implies_files.then_some(Path::new("."));
         let files = crate::setup::program_folder(self.files.as_deref(), default_files)?;
         crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
-        let handed =
-            variables.map(|variables| HandedVariables::write(variables, keys)).transpose()?;
+        let bundle = self.image.application().map(|application| &application.bundle);
+        asked.bundle = bundle.map(|bundle| bundle.hash().to_string());
+        let mut handed = Handed::default();
         let scripts = self.dumps.scripts()?.into_values().filter(|script| !script.is_built_in());
         let images = further.images.iter();
         let request = NewVersion {
@@ -360,7 +414,8 @@ impl Deploy {
             again: self.again.as_deref().map(parse_again).transpose()?,
             files,
             root: archive.map(|archive| archive.path),
-            env_file: handed.as_ref().map(|handed| handed.path.clone()),
+            env_file: variables.map(|it| handed.secret(keys, |path| it.write(path))).transpose()?,
+            bundle: bundle.map(|it| handed.secret(keys, |path| it.write(path))).transpose()?,
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
             discard: self.discard.clone(),
@@ -443,8 +498,8 @@ fn start_failure(member: &str, code: String, reason: &str) -> Failure {
     let hint = match code.as_str() {
         NOT_READY => "repeat this command with --ready-output and the new text",
         _ => {
-            "to roll back, deploy the old image, or command line and files, again; after a new \
-             --root or --env-file, also pass the old one, or `none`"
+            "to roll back, deploy the old Compose file, image, or command line and files, again; \
+             after a new --root or --env-file, also pass the old one, or `none`"
         }
     };
     Failure::failed(code, format!("the new version does not run at {member}: {reason}")).hint(hint)

@@ -23,6 +23,7 @@ mod session;
 mod sites;
 mod unused;
 
+use crate::setup::compose::{ComposeArguments, ComposeFiles, TakesCompose};
 use crate::{
     Console, Exit, Failure, Program,
     files::{self, create_temp_folder, remove_folder},
@@ -32,6 +33,7 @@ use crate::{
 };
 use cluster::{Cluster, ClusterEvent, Replica};
 use quorate_client::HeldPin;
+use quorate_compose::Application;
 use quorate_config::{
     AnswerRules, ClusterPlan, Config,
     init::{REPLICA_PLACEHOLDER, STAGING_LABEL},
@@ -50,6 +52,7 @@ use tokio::sync::mpsc;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate dev\n  quorate dev --replicas 7 --port 8400\n  \
+                        quorate dev compose.yaml\n  \
                         quorate dev --image shop.tar --env-file shop.env\n  \
                         quorate dev --run 'flask --app shop run --port {port}'\n  \
                         quorate dev --run 'npx json-server --port {port} db.json' --files shop\n  \
@@ -83,6 +86,8 @@ pub(crate) struct Dev {
     service: Option<String>,
     #[command(flatten)]
     program: setup::ProgramArguments,
+    #[command(flatten)]
+    compose: ComposeArguments,
     /// Keep the state in this folder, and resume the cluster that is there [default: a temporary
     /// folder, removed on exit]
     #[arg(long)]
@@ -118,6 +123,17 @@ struct StateFolder {
 
 /// The replicas and the sequencers of a cluster.
 type Processes = (Vec<Replica>, Vec<layer2::LocalSequencer>);
+
+impl TakesCompose for Dev {
+    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
+        Ok(self.program.take_files(&mut self.compose))
+    }
+
+    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
+        self.program.adopt(application);
+        Ok(())
+    }
+}
 
 impl Dev {
     /// Runs the cluster until a signal stops it.

@@ -16,6 +16,7 @@
 //! | [`durations`] | finds durations, and the body rules that remove them |
 //! | [`record`] | writes the requests of a person or a client to a file |
 //! | [`command_line`] | writes the settings that worked as a command |
+//! | [`findings`] | writes them as keys, beside a Compose file |
 //! | [`report`] | groups the differences into findings |
 
 mod cause;
@@ -24,6 +25,7 @@ mod command_line;
 mod compare;
 mod databases;
 mod durations;
+mod findings;
 mod instances;
 mod record;
 mod replay;
@@ -33,6 +35,7 @@ mod settings;
 mod timing;
 mod tls;
 
+use crate::setup::compose::{self, ComposeArguments, ComposeFiles, TakesCompose};
 use crate::{
     Console, Exit, Failure,
     files::{load_config, load_sequencer},
@@ -43,9 +46,10 @@ use crate::{
     },
 };
 use instances::Service;
+use quorate_compose::Application;
 use quorate_host::{
     CallRules, InstanceProblem,
-    program::{Mechanism, NoticeBoard},
+    program::{Mechanism, NoticeBoard, quote_for_shell},
 };
 use search::{Attempt, Search};
 use serde_json::{Value, json};
@@ -66,6 +70,7 @@ pub(crate) enum Doctor {
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
+    quorate doctor determinism compose.yaml --record requests.jsonl\n  \
     quorate doctor determinism --image shop.tar --env-file shop.env --record requests.jsonl\n  \
     quorate doctor determinism --run 'flask --app shop run --port {port}'\n  \
     quorate doctor determinism --run 'node app.mjs {port}' --files shop --replay requests.jsonl\n  \
@@ -90,10 +95,15 @@ pub(crate) enum Doctor {
 pub(crate) struct Determinism {
     /// A command with `{port}` that starts an instance, or the URL of two running instances, with
     /// `{i}` in place of 0 and 1
-    #[arg(long, value_name = "SERVICE", required_unless_present_any = ["run", "image"])]
+    #[arg(long, value_name = "SERVICE", required_unless_present_any = ["run", "image", "compose"])]
     service: Option<String>,
     #[command(flatten)]
     program: ProgramArguments,
+    #[command(flatten)]
+    compose: ComposeArguments,
+    /// The Compose files, quoted for a shell.
+    #[arg(skip)]
+    named_files: Option<String>,
     /// The requests to send, one JSON object per line [default: a few probes]
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
@@ -125,11 +135,25 @@ fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
     })
 }
 
+impl TakesCompose for Determinism {
+    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
+        let names =
+            self.compose.compose.iter().map(|path| quote_for_shell(&path.to_string_lossy()));
+        self.named_files = Some(Vec::from_iter(names).join(" ")).filter(|names| !names.is_empty());
+        Ok(self.program.take_files(&mut self.compose))
+    }
+
+    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
+        self.program.adopt(application);
+        Ok(())
+    }
+}
+
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
         let mut settings = self.settings()?;
+        let started = settings.clone();
         self.warn_of_other_options(&settings.service, console);
-        let has_checkpoints = settings.spec().is_some_and(|it| it.checkpoint_entries.is_some());
         let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());
         if let Service::Managed(spec) = &mut settings.service {
             check_root(spec).and_then(|()| drop_missing_mechanisms(spec, console))?;
@@ -168,15 +192,39 @@ impl Determinism {
                 }
             }
         })??;
-        let last = best.as_ref().unwrap_or(&first);
+        self.report(&started, &first, best.as_ref(), console)
+    }
+
+    /// Prints what the first attempt and the best one have found, and writes the findings' file.
+    fn report(
+        &self,
+        started: &Settings,
+        first: &Attempt,
+        best: Option<&Attempt>,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
+        let has_checkpoints = started.spec().is_some_and(|it| it.checkpoint_entries.is_some());
+        let last = best.unwrap_or(first);
+        let findings = self.program.application().and_then(|it| it.findings.as_ref());
+        let written = findings.map(|file| findings::write(file, started, &last.settings));
+        // The findings' file has all options then.
+        let options = findings.and(self.named_files.clone()).or_else(|| last.settings.options());
         if console.is_json() {
-            console.json(&as_json(&first, last));
+            console.json(&as_json(first, last, options));
         } else {
             console.line(first.report.text().trim_end());
-            print_settings(last, best.is_some(), console);
-            print_notes(last, file.is_some(), console);
+            print_settings(last, options, best.is_some(), console);
+            print_notes(last, self.replay.is_some() || self.record.is_some(), console);
         }
-        match (&last.checkpoints, first.report.failure_reason()) {
+        if let Some((file, written)) = findings.zip(written) {
+            written.map_err(compose::refusal)?;
+            if !console.is_json() {
+                console
+                    .note(format_args!("wrote {}; keep it with your files", file.path.display()));
+            }
+        }
+        let judged = if findings.is_some() { last } else { first };
+        match (&last.checkpoints, judged.report.failure_reason()) {
             (Some(Err(InstanceProblem { code, reason })), _) if has_checkpoints => {
                 Err(Failure::failed(*code, reason)
                     .hint("it must keep all state in files, and exit on SIGTERM without an error"))
@@ -207,6 +255,7 @@ impl Determinism {
                 (None, service) => Service::parse(service.as_deref().unwrap_or_default())?,
             },
             rules: self.rules()?,
+            named_files: self.named_files.clone(),
             given_start_timeout: self.program.start_time.map(Duration::from_secs),
             is_call_timeout_given: self.program.call_timeout.is_some() || self.config.is_some(),
             // The warnings are printed at the end, when the program's own ports are known.
@@ -224,6 +273,12 @@ impl Determinism {
                     .hint("use the configuration of a replica whose `service` is a URL")
             })?,
         };
+        if let Some(Application { options, .. }) = self.program.application() {
+            let dropped = options.get("volatile-field").into_iter().flatten();
+            rules.volatile.extend(dropped.map(|name| name.to_ascii_lowercase()));
+            let is_true = |values: &Vec<String>| values.concat().eq_ignore_ascii_case("true");
+            rules.canonical_json |= options.get("canonical-json").is_some_and(is_true);
+        }
         if let Some(milliseconds) = self.program.call_timeout {
             rules.call_timeout = Duration::from_millis(milliseconds);
         }
@@ -231,8 +286,8 @@ impl Determinism {
     }
 }
 
-fn as_json(first: &Attempt, last: &Attempt) -> Value {
-    let (mut json, options) = (first.report.json(), last.settings.options());
+fn as_json(first: &Attempt, last: &Attempt, options: Option<String>) -> Value {
+    let mut json = first.report.json();
     json["survives_checkpoints"] = last.checkpoints.as_ref().map(Result::is_ok).into();
     json["notes"] = json!(last.notes);
     json["untested"] = json!(last.untested);
@@ -250,8 +305,8 @@ fn as_json(first: &Attempt, last: &Attempt) -> Value {
 }
 
 /// Prints the command that works, or else what the best settings leave.
-fn print_settings(last: &Attempt, is_amended: bool, console: &Console) {
-    let Some(options) = last.settings.options() else { return };
+fn print_settings(last: &Attempt, options: Option<String>, is_amended: bool, console: &Console) {
+    let Some(options) = options else { return };
     if last.report.is_clean() {
         return console
             .line(format_args!("\nall responses were equal with:\n\n  quorate dev {options}\n"));
@@ -275,7 +330,11 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
             .note(format_args!("other requests may need `{name}` in --agree: without it, {loss}"));
     }
     // A further image, such as a database, has its own volumes.
-    if rules.with.is_empty() && rules.image.as_ref().is_some_and(|image| image.volumes.is_empty()) {
+    let lacks_volumes = match last.settings.spec().and_then(|spec| spec.bundle.as_ref()) {
+        Some(bundle) => bundle.volumes().is_empty(),
+        None => rules.with.is_empty() && rules.image.is_some_and(|image| image.volumes.is_empty()),
+    };
+    if lacks_volumes {
         console.note("warning: these requests wrote no data; use --volume none only if none does");
     }
     last.notes.iter().for_each(|note| console.note(note));

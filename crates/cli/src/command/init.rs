@@ -1,5 +1,6 @@
 //! `quorate init`: creates the files of a new cluster.
 
+use crate::setup::compose::{ComposeArguments, ComposeFiles, TakesCompose, has_compose_name};
 use crate::{
     Console, Exit, Failure, Program,
     groups::{GroupArguments, print_conditions},
@@ -8,6 +9,7 @@ use crate::{
         print_tls_advice, service_for,
     },
 };
+use quorate_compose::Application;
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
 use quorate_types::ReplicaId;
 use serde_json::json;
@@ -15,6 +17,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate init --replicas 4 --dir cluster\n  \
+                        quorate init compose.yaml --dir cluster\n  \
                         quorate init --dir cluster --files shop \\\n    \
                         --run 'flask --app shop run --port {port}'\n  \
                         quorate init --dir cluster --service 'http://127.0.0.1:900{i}' \\\n    \
@@ -49,6 +52,8 @@ pub(crate) struct Init {
     service: Option<String>,
     #[command(flatten)]
     program: ProgramArguments,
+    #[command(flatten)]
+    compose: ComposeArguments,
     /// The port of the first gateway
     #[arg(long, default_value_t = 7400)]
     port: u16,
@@ -71,6 +76,19 @@ pub(crate) struct Init {
     groups: GroupArguments,
     #[command(flatten)]
     outbox: OutboxArguments,
+}
+
+impl TakesCompose for Init {
+    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
+        // --member takes all names that follow it.
+        self.compose.compose.extend(self.member.extract_if(.., |path| has_compose_name(path)));
+        Ok(self.program.take_files(&mut self.compose))
+    }
+
+    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
+        self.program.adopt(application);
+        Ok(())
+    }
 }
 
 impl Init {

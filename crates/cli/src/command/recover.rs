@@ -266,7 +266,8 @@ impl Recover {
         // A configuration that an earlier run has written stays as it is.
         let line = member.config_file().ok().and_then(|file| file.instance.run);
         let mut rules = plan.rules().clone();
-        Profile { root: rules.root, env_file: rules.env_file, .. } = given.rules();
+        Profile { root: rules.root, env_file: rules.env_file, bundle: rules.bundle, .. } =
+            given.rules();
         for (image, given) in rules.with.iter_mut().zip(&given.further) {
             image.run.clone_from(&given.rules.run);
         }

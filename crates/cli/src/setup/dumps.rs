@@ -2,6 +2,7 @@
 
 use super::refusal;
 use crate::Failure;
+use quorate_compose::Application;
 use quorate_host::program::{DumpRules, DumpScript, FilesError, Profile, ProfileChange};
 use std::{collections::BTreeMap, path::Path, sync::OnceLock};
 
@@ -22,6 +23,9 @@ pub(crate) struct DumpArguments {
     /// A script may come through a pipe, so it is read once.
     #[arg(skip)]
     scripts: OnceLock<Result<AskedScripts, FilesError>>,
+    /// Those that Compose files name, and the service that is the program.
+    #[arg(skip)]
+    of_services: Option<(AskedScripts, String)>,
 }
 
 /// Splits `NAME=VALUE`. A value without a name, or a path with `=`, belongs to the program itself.
@@ -45,8 +49,13 @@ fn read_scripts(values: &[String]) -> Result<AskedScripts, FilesError> {
 }
 
 impl DumpArguments {
+    pub(crate) fn adopt(&mut self, application: &Application) {
+        self.of_services = Some((application.dumps.clone(), application.program.clone()));
+    }
+
     pub(super) fn is_given(&self) -> bool {
-        !self.dump.is_empty() || self.dump_entries.is_some()
+        let has_keys = self.of_services.as_ref().is_some_and(|(all, _program)| !all.is_empty());
+        has_keys || !self.dump.is_empty() || self.dump_entries.is_some()
     }
 
     pub(super) fn entries(&self) -> Option<u64> {
@@ -54,7 +63,12 @@ impl DumpArguments {
     }
 
     fn asked_scripts(&self) -> Result<AskedScripts, Failure> {
-        self.scripts.get_or_init(|| read_scripts(&self.dump)).clone().map_err(refusal)
+        let given =
+            self.scripts.get_or_init(|| read_scripts(&self.dump)).clone().map_err(refusal)?;
+        let Some((of_services, program)) = self.of_services.clone() else { return Ok(given) };
+        let own_name =
+            |name: String| if name == program { DumpRules::OWN.to_owned() } else { name };
+        Ok(of_services.into_iter().chain(given).map(|(name, it)| (own_name(name), it)).collect())
     }
 
     /// Returns the scripts, by the names of their images.

@@ -1,8 +1,9 @@
 //! The options that name the images beside a program's own.
 
 use super::dumps::split_name;
+use quorate_compose::Application;
 use quorate_config::init::FurtherSpec;
-use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules, ProfileChange};
+use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules, ProfileChange, Service};
 use std::{collections::BTreeMap, num::NonZeroU16, path::Path};
 
 /// What `--with`, `--with-run`, `--volume NAME=` and `--service-port NAME=` ask for.
@@ -33,6 +34,22 @@ pub(super) fn parse_port(text: &str) -> Result<u16, FilesError> {
 }
 
 impl AskedImages {
+    /// Returns the images of all services but the program.
+    pub(super) fn of(application: &Application) -> Self {
+        let mut images = application.images.clone();
+        images.remove(&application.program);
+        let rules_of = |service: &Service| {
+            Some(FurtherImage {
+                name: service.name.clone(),
+                id: images.get(&service.name)?.archive.id.hash().to_string(),
+                ports: application.named_ports.get(&service.name).cloned(),
+                ..FurtherImage::default()
+            })
+        };
+        let rules = application.bundle.contents().services.iter().filter_map(rules_of).collect();
+        Self { rules, images }
+    }
+
     pub(super) fn read(
         with: &[String],
         runs: &[String],
@@ -71,8 +88,12 @@ impl AskedImages {
     pub(super) fn with_ports(mut self, values: &[String]) -> Result<Self, FilesError> {
         for text in values {
             let (name, list) = split("--service-port", text)?;
-            let ports =
-                FurtherImage::named_in(&mut self.rules, &name).ports.get_or_insert_default();
+            let image = FurtherImage::named_in(&mut self.rules, &name);
+            if list.trim().eq_ignore_ascii_case(ProfileChange::NONE) {
+                image.worker = true;
+                continue;
+            }
+            let ports = image.ports.get_or_insert_default();
             for port in list.split_terminator(',') {
                 ports.insert(parse_port(port)?);
             }

@@ -1,12 +1,14 @@
 //! The options that name a container image, and what a version adds to it.
 
 use super::{
+    compose,
     dumps::split_name,
     further::{self, AskedImages},
 };
 use crate::{Console, Failure};
+use quorate_compose::Application;
 use quorate_config::init::ImageSpec;
-use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules};
+use quorate_host::program::{Bundle, FilesError, FurtherImage, Image, ImageRules};
 use std::{
     path::{Path, PathBuf},
     sync::OnceLock,
@@ -31,8 +33,9 @@ pub(crate) struct ImageArguments {
     #[arg(long, value_name = "[NAME=]PATH", requires = "image")]
     volume: Vec<String>,
     /// The port on which the image serves HTTP. NAME=PORT,PORT names those that a further image
-    /// opens, for which its start waits. It may be repeated [default: those that each exposes;
-    /// `deploy` keeps named ones, and NAME= alone ends that]
+    /// opens, for which its start waits, and NAME=none makes it a worker. It may be repeated
+    /// [default: those that each exposes; `deploy` keeps named ones, and NAME= alone ends
+    /// that]
     #[arg(long, value_name = "[NAME=]PORT", requires = "image")]
     service_port: Vec<String>,
     /// The user as which the image starts, as for `docker run`. `none` returns to the image's own
@@ -44,6 +47,9 @@ pub(crate) struct ImageArguments {
     read: OnceLock<Result<Image, FilesError>>,
     #[arg(skip)]
     further: OnceLock<Result<AskedImages, FilesError>>,
+    /// What replaces all of these options.
+    #[arg(skip)]
+    application: Option<Application>,
 }
 
 pub(crate) fn refusal(error: FilesError) -> Failure {
@@ -56,7 +62,30 @@ fn options_refusal(reason: String) -> Failure {
 
 impl ImageArguments {
     pub(crate) fn is_given(&self) -> bool {
-        self.image.is_some()
+        self.image.is_some() || self.application.is_some()
+    }
+
+    /// Whether an option that needs `--image` is given.
+    pub(crate) fn has_options(&self) -> bool {
+        let lists = [&self.with, &self.with_run, &self.volume, &self.service_port];
+        self.user.is_some() || lists.iter().any(|values| !values.is_empty())
+    }
+
+    pub(crate) fn adopt(&mut self, application: Application) {
+        self.further = Ok(AskedImages::of(&application)).into();
+        self.application = Some(application);
+    }
+
+    pub(crate) fn application(&self) -> Option<&Application> {
+        self.application.as_ref()
+    }
+
+    /// Returns the line of a version with this image. `run` replaces its `Cmd`.
+    pub(crate) fn line(&self, image: &Image, run: Option<&str>) -> Result<String, Failure> {
+        match &self.application {
+            Some(application) => Ok(Bundle::line_of(&application.program)),
+            None => image.line(run).map_err(refusal),
+        }
     }
 
     /// Splits `--image` into a name and a path. A file's own name may have a `=`.
@@ -111,6 +140,11 @@ impl ImageArguments {
 
     /// Returns the image, with the rules that a deployment asks for.
     pub(crate) fn asked(&self) -> Result<Option<(&Image, ImageRules)>, Failure> {
+        if let Some(Application { images, program, port, .. }) = &self.application {
+            let name = Some(program.clone());
+            let rules = ImageRules { port: Some(*port), name, ..ImageRules::default() };
+            return Ok(Some((&images[program], rules)));
+        }
         let Some((name, path)) = self.name_and_path() else { return Ok(None) };
         name.iter().try_for_each(|name| FurtherImage::check_name(name)).map_err(options_refusal)?;
         let port = self.own_port()?;
@@ -122,7 +156,7 @@ impl ImageArguments {
 
     /// Warns of volumes that may not mean what they seem to. A refusal is left to the command.
     pub(crate) fn warn_of_doubts(&self, console: &Console) {
-        let Ok(Some((image, _rules))) = self.asked() else { return };
+        let (Ok(Some((image, _rules))), None) = (self.asked(), &self.application) else { return };
         image
             .doubts(&self.own_volumes())
             .iter()
@@ -138,6 +172,9 @@ impl ImageArguments {
 
     /// Refuses an image without a volume, unless the options say that it needs none.
     pub(super) fn check_has_volume(&self) -> Result<(), Failure> {
+        if let Some(application) = &self.application {
+            return application.check_has_volume().map_err(compose::refusal);
+        }
         let Some((_, asked)) = self.asked()? else { return Ok(()) };
         // An application may keep everything in its database.
         let last = self.further()?.images.values().next().map(|_image| ImageRules::default());

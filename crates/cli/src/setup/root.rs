@@ -36,6 +36,8 @@ pub(crate) fn warn_of_variables(file: Option<&EnvFile>, has_image: bool, console
 /// Refuses a root or an image in which a new program could not start.
 pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
     match (&spec.image, &spec.root) {
+        // Reading an application has checked its images.
+        _ if spec.bundle.is_some() => Ok(()),
         (Some(ImageSpec { image, rules, .. }), _) => {
             let check_files = |files| check_files_of_image(files, !spec.further.is_empty());
             spec.files.as_deref().map_or(Ok(()), check_files).map_err(refusal)?;
@@ -49,7 +51,7 @@ pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
 fn check_images(own: &Image, rules: &ImageRules, program: &ProgramSpec) -> Result<(), FilesError> {
     own.check(rules)?;
     let further = &program.further;
-    further.iter().try_for_each(|spec| spec.rules.check_start(&spec.image))?;
+    further.iter().try_for_each(|spec| spec.rules.check_start(&spec.image, &program.rules()))?;
     if program.rules().has_own_network() {
         return Ok(());
     }

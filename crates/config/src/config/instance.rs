@@ -66,6 +66,9 @@ pub struct InstanceTable {
     pub root: Option<PathBuf>,
     /// The file with the first version's variables. `agree` has their hash, as `env-file-HASH`.
     pub env_file: Option<PathBuf>,
+    /// The file with the settings and the mounted files of the first version's
+    /// [services](compose.md). `agree` has its hash, as `bundle-HASH`.
+    pub bundle: Option<PathBuf>,
     /// The archives of the first version's further images, by their names. `agree` has their order,
     /// as `with-NAME=ID`, and their volumes, as `with-NAME=PATH`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -176,6 +179,7 @@ impl Default for InstanceTable {
             files: None,
             root: None,
             env_file: None,
+            bundle: None,
             with: BTreeMap::new(),
             with_run: BTreeMap::new(),
             dump_scripts: Vec::new(),
@@ -219,14 +223,17 @@ impl InstanceTable {
     fn fetches_first_version(&self) -> bool {
         self.share_versions == Some(ShareVersions::Both)
             && self.run.is_none()
-            && [&self.files, &self.root, &self.env_file].iter().all(|path| path.is_none())
+            && [&self.files, &self.root, &self.env_file, &self.bundle]
+                .iter()
+                .all(|path| path.is_none())
             && self.with.is_empty()
     }
 
     fn further_inputs(&self, folder: &Path) -> FurtherInputs {
         let images = self.with.iter().map(|(name, path)| (name.clone(), folder.join(path)));
         let scripts = self.dump_scripts.iter().map(|path| folder.join(path));
-        FurtherInputs { images: images.collect(), scripts: scripts.collect() }
+        let bundle = self.bundle.as_ref().map(|path| folder.join(path));
+        FurtherInputs { images: images.collect(), scripts: scripts.collect(), bundle }
     }
 
     /// Returns the first version's further images.

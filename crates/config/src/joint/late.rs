@@ -380,7 +380,7 @@ fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile
     let mut file: ConfigFile = table.try_into().map_err(mismatch)?;
     if file.instance.run.is_some() {
         // Only another operator can confirm the hash of the variables.
-        if let Some(hash) = &given.env_file {
+        if let Some(hash) = given.env_file.as_ref().or(given.bundle.as_ref()) {
             let hidden = file.instance.agree.iter_mut().filter(|it| it.ends_with(HIDDEN_VARIABLES));
             hidden.for_each(|rule| *rule = rule.replace(HIDDEN_VARIABLES, hash));
         }
@@ -396,6 +396,12 @@ fn first_rules(file: &ConfigFile) -> Profile {
 
 /// Checks that a new member has exactly the root and the variables of the first version.
 fn check_inputs(first: &Profile, given: &Profile) -> Result<(), ConfigError> {
+    if first.bundle != given.bundle {
+        return Err(mismatch(
+            "only one of the first version and yours is from a Compose file; omit the program's \
+             options, because a new member fetches its versions",
+        ));
+    }
     let root = first.root_id().or(given.root_id()).map_or("--root", RootId::option);
     let inputs =
         [(root, &first.root, &given.root), ("--env-file", &first.env_file, &given.env_file)];

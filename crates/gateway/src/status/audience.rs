@@ -81,11 +81,10 @@ impl ProgramRules {
     }
 }
 
-/// Replaces the hash in the name of a rule, if it is that of the variables.
+/// Replaces the hash in the name of a rule, if it is that of the variables or of a bundle.
 pub fn hide_variables(rule: &mut String) {
-    const PREFIX: &str = "env-file-";
-    if rule.starts_with(PREFIX) {
-        rule.replace_range(PREFIX.len().., HIDDEN_VARIABLES);
+    if let Some(prefix) = ["env-file-", "bundle-"].iter().find(|it| rule.starts_with(**it)) {
+        rule.replace_range(prefix.len().., HIDDEN_VARIABLES);
     }
 }
 
@@ -122,7 +121,7 @@ mod tests {
     }
 
     fn rules() -> Value {
-        json!({ "agree": ["trace", "env-file-SECRET"], "first_version": "SECRET", "warnings": [] })
+        json!({ "agree": ["trace", "env-file-SECRET", "bundle-SECRET"], "first_version": "SECRET", "warnings": [] })
     }
 
     #[test]
@@ -150,7 +149,7 @@ mod tests {
         let [public, developers, operators] =
             [Audience::Public, Audience::Developers, Audience::Operators]
                 .map(|audience| json!(status.clone().shown_to(audience)));
-        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 11, 11]);
+        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 12, 12]);
         assert_eq!(public["problems"][0]["code"], "program-ended");
         assert_eq!([&public["copy"]["code"], &public["copy"]["url"]], ["program-ended", "program"]);
     }
@@ -164,7 +163,7 @@ mod tests {
         let report = SequencerReport { instance, ..SequencerReport::default() };
         let [public, operators] = [Audience::Public, Audience::Operators]
             .map(|audience| json!(report.clone().shown_to(audience)));
-        assert_eq!([&public, &operators].map(count_secrets), [0, 4]);
+        assert_eq!([&public, &operators].map(count_secrets), [0, 5]);
         assert_eq!(public["instance"]["code"], "program-ended");
     }
 }

@@ -60,6 +60,43 @@ pub enum ProgramError {
         /// The last lines of its output.
         output: String,
     },
+    /// A service that is meant to exit has not done so with 0.
+    #[error("the job `{command}` has failed{}", quote_output(.output))]
+    JobFailed {
+        /// How messages name it.
+        command: String,
+        /// The last lines of its output.
+        output: String,
+    },
+    /// Such a service has not exited in time.
+    #[error(
+        "the job `{command}` still runs after {} s; raise start_timeout_ms in [copy]{}",
+        .after.as_secs(),
+        quote_output(.output)
+    )]
+    JobRunning {
+        /// How messages name it.
+        command: String,
+        /// How long the replica waited.
+        after: Duration,
+        /// The last lines of its output.
+        output: String,
+    },
+    /// An image without ports has not finished its start.
+    #[error(
+        "the worker `{command}` has not started, because it still works after {} s; \
+         raise start_timeout_ms in [copy], or let it wait for its work{}",
+        .after.as_secs(),
+        quote_output(.output)
+    )]
+    NotResting {
+        /// How messages name it.
+        command: String,
+        /// How long the replica waited.
+        after: Duration,
+        /// The last lines of its output.
+        output: String,
+    },
     /// One of its dump scripts has not finished.
     #[error("`{command}` {failure}{}", quote_output(.output))]
     Script {
@@ -168,9 +205,12 @@ impl ProgramError {
             Self::Missing { .. } | Self::NoNetwork(_) => "program-mechanism-missing",
             Self::FewDescriptors(_) => "descriptors-few",
             Self::Start { .. } => "program-start",
-            Self::Ended { .. } | Self::NetworkLost => "program-ended",
+            Self::Ended { .. } | Self::JobFailed { .. } | Self::NetworkLost => "program-ended",
             Self::Script { .. } => "dump-failed",
-            Self::NotListening { .. } | Self::PortsClosed { .. } => "program-not-listening",
+            Self::NotListening { .. }
+            | Self::PortsClosed { .. }
+            | Self::JobRunning { .. }
+            | Self::NotResting { .. } => "program-not-listening",
             Self::NotReady { .. } => "program-not-ready",
         }
     }

@@ -125,6 +125,14 @@ pub enum FilesError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A file cannot supply the settings of a Compose file's services.
+    #[error("the services' settings in {}: {reason}", path.display())]
+    Bundle {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// A file cannot serve as a dump script.
     #[error("the dump script {}: {reason}", path.display())]
     Script {
@@ -152,6 +160,7 @@ impl FilesError {
             Self::Root { .. } => "program-root",
             Self::Image { .. } => "program-image",
             Self::EnvFile { .. } => "program-env-file",
+            Self::Bundle { .. } => "program-bundle",
             Self::Script { .. } => "dump-script",
             Self::Options(_) => "program-options",
             Self::Busy(_) => "program-busy",

@@ -3,7 +3,7 @@
 use super::{
     files::ROOTS,
     process_status::{ProcessStatus, SignalSet},
-    rules::mechanism::AGREED_HOME,
+    rules::{mechanism::AGREED_HOME, user::Owner},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -37,6 +37,10 @@ impl ImageCommand {
 pub(crate) struct ImageFolders {
     pub(crate) working: PathBuf,
     pub(crate) volumes: Vec<Volume>,
+    /// Those of its service. Each comes after those that it lies in.
+    pub(crate) mounts: Vec<ServiceMount>,
+    /// The user that gets a line in `/etc/passwd`.
+    pub(crate) account: Option<Owner>,
     /// The names of the version's further images.
     pub(crate) hosts: Vec<String>,
     /// Its own name, if it has one. MariaDB's entrypoint deletes its root on a host `localhost`.
@@ -48,9 +52,42 @@ pub(crate) struct ImageFolders {
 impl ImageFolders {
     /// Returns the paths at which the program sees its state.
     pub(crate) fn of_state(&self) -> Vec<PathBuf> {
-        let volumes = self.volumes.iter().map(|volume| Path::new("/").join(&volume.target));
+        let volumes = self.of_volumes().map(|(target, _folder)| target);
         volumes.chain(ROOTS.map(|root| Path::new(AGREED_HOME).join(root))).collect()
     }
+
+    /// Returns where it sees each volume, and that volume's folder below `work`. Inner ones come
+    /// first.
+    pub(crate) fn of_volumes(&self) -> impl Iterator<Item = (PathBuf, &Path)> {
+        let own = self.volumes.iter().map(|volume| (&volume.target, &volume.name));
+        let shared =
+            self.mounts.iter().rev().filter_map(|it| Some((&it.target, it.volume.as_ref()?)));
+        own.chain(shared).map(|(target, folder)| (Path::new("/").join(target), folder.as_path()))
+    }
+
+    /// Returns where it sees the volumes that it may change, unless they lie in another of those.
+    pub(crate) fn of_outermost_volumes(&self) -> Vec<PathBuf> {
+        let shared = self.mounts.iter().filter(|it| it.is_writable && it.volume.is_some());
+        let targets = self.volumes.iter().map(|volume| &volume.target);
+        let targets = targets.chain(shared.map(|mount| &mount.target));
+        let mut all = Vec::from_iter(targets.map(|target| Path::new("/").join(target)));
+        all.dedup_by(|later, earlier| later.starts_with(earlier));
+        all
+    }
+}
+
+/// A file or a folder of the replica's that a service sees.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct ServiceMount {
+    /// Its absolute path on the machine, which no service can change.
+    pub(crate) source: PathBuf,
+    /// A relative path, in which no link may be.
+    pub(crate) target: PathBuf,
+    pub(crate) is_writable: bool,
+    /// Whether it lies in another mount, which has its mount point.
+    pub(crate) is_nested: bool,
+    /// For a volume, its folder below `work`.
+    pub(crate) volume: Option<PathBuf>,
 }
 
 /// A volume that is not inside another. Its paths are relative.

@@ -120,13 +120,15 @@ impl ProgramPlan {
     }
 }
 
-/// Where the first version's databases come from.
+/// Where the first version's further inputs come from.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct FurtherInputs {
     /// The archives of the further images, by their names.
     pub images: BTreeMap<String, PathBuf>,
     /// The files with the dump scripts that are not built in.
     pub scripts: Vec<PathBuf>,
+    /// The file with its bundle.
+    pub bundle: Option<PathBuf>,
 }
 
 /// The operator's settings for saving.

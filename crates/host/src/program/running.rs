@@ -4,6 +4,7 @@ mod catch_up;
 mod diagnosis;
 mod further;
 mod idle;
+mod jobs;
 pub(super) mod output;
 mod part;
 mod port_watch;
@@ -27,11 +28,15 @@ use super::{
     sandbox::stop::Stopped,
     versions::{
         ProgramVersions,
-        image::{changes::Overlay, further::remove_others},
+        image::{
+            changes::Overlay,
+            further::{UsedFolders, remove_others},
+            shared,
+        },
     },
 };
 use crate::agreed::{self, AgreedValues};
-use further::FurtherImages;
+use further::{FurtherImages, Side};
 use part::{Part, PreparedPart, RunningPart};
 use quorate_types::{Digest, UnixMillis};
 use settling::Settler;
@@ -58,8 +63,9 @@ const IMAGE_SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl ProgramPlan {
-    /// Recreates the program's folder, and returns what runs in it.
-    fn prepare(&self) -> Result<Vec<Part>, ProgramError> {
+    /// Recreates the program's folder, and returns what runs in it. Unless it `keeps_others`, the
+    /// data of other versions' images and volumes goes.
+    fn prepare(&self, keeps_others: bool) -> Result<Vec<Part>, ProgramError> {
         let (rules, _line) = Profile::split(&self.command).map_err(|error| {
             ProgramError::Start { command: self.command.to_string(), reason: error.to_string() }
         })?;
@@ -74,10 +80,18 @@ impl ProgramPlan {
         let inputs = store.prepare_inputs(&self.command)?;
         self.create_folder(self.start_time())?;
         rules.check_folder(&self.home)?;
-        if rules.behaviour().has_databases {
-            remove_others(&self.home, &rules.further_names(), self.start_time())?;
+        if let Some(bundle) = &inputs.bundle {
+            let program = rules.subnet().program;
+            shared::take_over(&self.home, bundle, program.as_deref(), self.start_time())?;
         }
-        Ok(Part::all_of(self, inputs))
+        if rules.behaviour().has_databases && !keeps_others {
+            let used = UsedFolders::of(&rules, inputs.bundle.as_ref());
+            remove_others(&self.home, &used, self.start_time())?;
+        }
+        let parts = Part::all_of(self, inputs);
+        let images = parts.iter().filter_map(|part| part.image.as_ref());
+        shared::fill_new(&self.home, images, self.start_time())?;
+        Ok(parts)
     }
 
     /// Returns the overlays of its images, once it has started.
@@ -149,6 +163,8 @@ struct RunningProgram {
     file_times: Option<FileTimes>,
     /// `None` without the mechanism `settle`, and if a timeline has it.
     settler: Option<Settler>,
+    /// The further images that start once it is ready.
+    later: Vec<PreparedPart>,
 }
 
 impl Program {
@@ -182,10 +198,10 @@ impl Program {
         self.wait_until_started(port).await
     }
 
-    /// Does the part of a restart that writes files, and starts the further images.
+    /// Does the part of a restart that writes files, and starts the images before it.
     /// Returns the port that the program gets.
     pub(crate) async fn launch(&mut self) -> Result<u16, ProgramError> {
-        let parts = self.prepare().await?;
+        let parts = self.prepare(false).await?;
         self.load_dump(&parts).await?;
         let launched = self.launch_parts(parts).await;
         if launched.is_err() {
@@ -205,11 +221,14 @@ impl Program {
         let mut prepared: Vec<PreparedPart> = self.in_background(prepare_all).await?;
         self.timeline = self.plan.timeline(&self.wiring).await;
         prepared.iter_mut().for_each(|part| part.timeline.clone_from(&self.timeline));
+        let earlier = prepared.iter().take_while(|image| image.part.is_further()).count();
+        let later = prepared.split_off(prepared.len().min(earlier + 1));
         let own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
         let file_times = self.plan.watch_times(self.plan.start_time());
         for image in prepared {
             self.further.start(image, &mut self.wiring).await?;
         }
+        self.further.mark_program();
         let wiring = self.wiring.of_part(&own.part, self.is_worker)?;
         let own = own.start(wiring, self.is_worker).await?;
         let port = own.port;
@@ -221,6 +240,7 @@ impl Program {
             version_rules,
             file_times,
             settler,
+            later,
         });
         self.was_called = false;
         Ok(port)
@@ -237,9 +257,9 @@ impl Program {
         Some(settler)
     }
 
-    async fn prepare(&mut self) -> Result<Vec<Part>, ProgramError> {
+    async fn prepare(&mut self, keeps_others: bool) -> Result<Vec<Part>, ProgramError> {
         self.stop().await;
-        self.in_background(ProgramPlan::prepare).await
+        self.in_background(move |plan| plan.prepare(keeps_others)).await
     }
 
     async fn in_background<T: Send + 'static>(
@@ -271,11 +291,29 @@ impl Program {
         let has_rested = self.settle_start(deadline).await;
         let took = if has_rested { began.elapsed() } else { listened };
         self.start_time = took.saturating_sub(self.plan.readiness.wait);
+        if let Err(error) = self.start_later_images().await {
+            self.stop().await;
+            return Err(error);
+        }
         info!(at = %address, "the service's program runs");
         let guard = self.guard_id().filter(|_guard| self.wiring.is_on_machine());
         let open = guard.map(|guard| reachable::open_ports(guard, port, self.plan.rules()));
         self.plan.notices.set_reachable(open.unwrap_or_default());
         Ok(address)
+    }
+
+    async fn start_later_images(&mut self) -> Result<(), ProgramError> {
+        let Some(running) = &mut self.running else { return Ok(()) };
+        for image in std::mem::take(&mut running.later) {
+            let count = self.further.parts().len();
+            self.further.start(image, &mut self.wiring).await?;
+            if let Some((settler, started)) =
+                running.settler.as_mut().zip(self.further.parts().get(count))
+            {
+                settler.add(started);
+            }
+        }
+        Ok(())
     }
 
     /// Waits for the work that follows a start. Returns `false` if that has not ended.
@@ -420,10 +458,11 @@ impl Program {
 
     /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
     pub async fn stop(&mut self) {
+        self.further.stop(Side::Later).await;
         if let Some(running) = &mut self.running {
             running.own.stop().await;
         }
-        self.further.stop().await;
+        self.further.stop(Side::Earlier).await;
         self.wiring.stop().await;
         // The handles were kept until now, so a later stop completes a cancelled one.
         self.forget();
@@ -448,8 +487,10 @@ impl Program {
             }
         };
         date_files();
+        let mut of_further = (Stopped::Clean, String::new());
+        self.further.stop_after_saving(Side::Later, grace, &mut of_further).await;
         let of_own = running.own.stop_after_saving(grace).await;
-        let mut of_further = self.further.stop_after_saving(grace).await;
+        self.further.stop_after_saving(Side::Earlier, grace, &mut of_further).await;
         date_files();
         if let Some(lost) = self.wiring.try_wait() {
             of_further = (Stopped::Lost, lost.to_string());

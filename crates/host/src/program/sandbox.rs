@@ -11,6 +11,7 @@
 //! | `access` | builds the list of paths that a program may read |
 //! | `mounts` | namespaces: builds a read-only root with only those paths, and a private `/tmp` |
 //! | `overlay` | namespaces: builds the writable root of an image instead |
+//! | `services` | namespaces: adds a service's mounts to that root |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
 //! | `network` | namespaces: gives it a network without a link to the machine |
@@ -37,6 +38,7 @@ mod overlay;
 mod report;
 mod rules;
 mod seal;
+mod services;
 pub(crate) mod stop;
 mod supervisor;
 
@@ -125,9 +127,8 @@ pub(super) fn own_folders(
 ) -> io::Result<Vec<(PathBuf, String)>> {
     if let Some(image) = sandbox.and_then(|sandbox| sandbox.image.as_ref()) {
         let work = files::work(Path::new(AGREED_HOME));
-        let volumes = image.volumes.iter().map(|volume| {
-            (Path::new("/").join(&volume.target), work.join(&volume.name).display().to_string())
-        });
+        let named = |(target, folder)| (target, work.join::<&Path>(folder).display().to_string());
+        let volumes = image.of_volumes().map(named);
         let fixed = [AGREED_HOME, "/dev/shm"].map(|folder| (folder.into(), folder.to_owned()));
         return Ok(volumes.chain(fixed).collect());
     }

@@ -51,6 +51,8 @@ pub(crate) struct Subnet {
     /// The program need not have a name.
     pub(crate) program: Option<String>,
     pub(crate) further: Vec<String>,
+    /// Further names, none of which is another image's.
+    pub(crate) aliases: Vec<(String, Position)>,
 }
 
 impl Subnet {
@@ -58,15 +60,27 @@ impl Subnet {
         (0..=self.further.len() as u8).map(Position)
     }
 
-    /// Returns the images that have a name.
+    /// Returns each name, with the image that has it.
     pub(crate) fn named(&self) -> impl Iterator<Item = (&str, Position)> {
         let names = [self.program.as_ref()].into_iter().chain(self.further.iter().map(Some));
-        names.zip(self.positions()).filter_map(|(name, position)| Some((name?.as_str(), position)))
+        let named = names.zip(self.positions());
+        let named = named.filter_map(|(name, position)| Some((name?.as_str(), position)));
+        named.chain(self.aliases.iter().map(|(alias, position)| (alias.as_str(), *position)))
     }
 
     /// Finds an image by its name, in any letter case.
     pub(crate) fn find(&self, name: &str) -> Option<Position> {
         self.named().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, position)| position)
+    }
+
+    /// Gives an image those of these names that no other has.
+    pub(crate) fn add_aliases(&mut self, name: &str, aliases: &[String]) {
+        let Some(position) = self.find(name) else { return };
+        for alias in aliases {
+            if self.find(alias).is_none() {
+                self.aliases.push((alias.clone(), position));
+            }
+        }
     }
 
     pub(crate) fn contains(&self, address: Ipv4Addr) -> bool {
@@ -81,7 +95,9 @@ mod tests {
     #[test]
     fn an_address_does_not_depend_on_the_name_of_the_program() {
         for program in [None, Some("web".to_owned())] {
-            let subnet = Subnet { program, further: vec!["db".into(), "cache".into()] };
+            let further = vec!["db".into(), "cache".into()];
+            let subnet = Subnet { program, further, aliases: vec![("store".into(), Position(1))] };
+            assert_eq!(subnet.find("Store"), subnet.find("db"));
             assert_eq!(subnet.find("Cache").unwrap().address().to_string(), "172.18.0.4");
             assert_eq!(subnet.find("web").is_some(), subnet.program.is_some());
             let has = |last| subnet.contains(Ipv4Addr::new(172, 18, 0, last));

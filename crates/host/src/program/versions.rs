@@ -19,6 +19,7 @@
 
 mod again;
 mod backup;
+pub(super) mod bundle;
 mod commands;
 mod damage;
 pub(super) mod env_file;
@@ -121,7 +122,7 @@ impl ProgramVersions {
         let command = &choose(&copy).map_err(&to_error)?;
         let rules = Profile::of(command);
         if rules.image.is_some() {
-            check_files_of_image(&copy, !rules.with.is_empty())?;
+            check_files_of_image(&copy, rules.has_further_folder())?;
         }
         fs::write(&file, command).map_err(&to_error)?;
         let from = files.unwrap_or(&copy);

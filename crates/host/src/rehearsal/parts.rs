@@ -118,7 +118,7 @@ impl<D: Disk> RehearsalParts<D> {
             return Err(reason);
         }
         change.since = last.next.0;
-        change.has_new_variables = rules[0].env_file != rules[1].env_file;
+        change.has_new_variables = versions.may_have_other_keys([&rules[0], &rules[1]]);
         let first = last.next.0.min(end.0.saturating_sub(ENTRIES_MAX));
         let entries = first.max(self.history.reader.pruned_below())..end.0;
         let mut scratch = self.scratch(last, end, new, &change)?;

@@ -85,6 +85,7 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
             || new.files.is_some()
             || new.root.is_some()
             || new.env_file.is_some()
+            || new.bundle.is_some()
             || new.ready_output.is_some()
             || new.start_wait_ms.is_some())
     {
@@ -121,6 +122,9 @@ pub(crate) async fn store(
         }
         if let Some((hash, file)) = asked.env_file_hash().zip(new.env_file) {
             versions.add_env_file(&hash, &EnvFile::read(&file)?)?;
+        }
+        if let Some((hash, file)) = asked.bundle_hash().zip(new.bundle) {
+            versions.add_bundle(&hash, &file)?;
         }
         for (name, id) in asked.further_ids() {
             new.images
@@ -251,9 +255,14 @@ impl Node {
         staged: &mut StagedVersion,
     ) -> Result<(), Refusal> {
         (staged.start, staged.removes) = self.check_switch(plan, version, new, deployments).await?;
+        let versions = ProgramVersions::beside(&plan.home);
         if new.accept {
-            let versions = ProgramVersions::beside(&plan.home);
             staged.rehearsal = self.rehearse(&versions, version, new, deployments).await?;
+        } else if let Some(running) = self.status.instance().and_then(|it| it.version()) {
+            let changes = blocking(move || versions.changes(&running, &version)).await?;
+            let changes = changes.map_err(|it| Refusal::new(500, it.code(), it.to_string()))?;
+            staged.changes = changes.lines;
+            staged.kept_passwords = changes.kept_passwords;
         }
         Ok(())
     }
@@ -404,6 +413,7 @@ mod tests {
             start_wait_ms: None,
             root: None,
             env_file: None,
+            bundle: None,
             images: Default::default(),
             scripts: Vec::new(),
             again: None,

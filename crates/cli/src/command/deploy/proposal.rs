@@ -212,12 +212,22 @@ impl Proposal<'_> {
 
 /// Says what the switch will do to the program's files.
 fn print_effects(console: &Console, request: &NewVersion, staged: &StagedVersion) {
-    let StagedVersion { start, removes, .. } = staged;
+    let StagedVersion { start, removes, changes, kept_passwords, .. } = staged;
+    for variable in kept_passwords {
+        let warning = format!(
+            "{variable} changes, but a database reads that only at its first start, so the old \
+             password stays valid; add a job that sets the new one"
+        );
+        console.warning("deploy-keeps-password", &warning);
+    }
     if let Some(warning) = start.and_then(dropped_start_warning) {
         console.warning("deploy-drops-start", warning);
     }
     if console.is_json() {
         return;
+    }
+    for change in changes {
+        console.line(format_args!("changes   {}", change.replace(char::is_control, "?")));
     }
     if *start == Some(UnusedStart::Kept) {
         console.line("keeps     what the running version did at its start, by its first request");

@@ -22,13 +22,25 @@ fn add_to<'a>(spec: &mut ProgramSpec, files: impl Iterator<Item = &'a PathBuf>) 
     for file in files {
         let found = MARKS.into_iter().find(|(mark, _script)| file.ends_with(mark));
         if let Some(Ok(script)) = found.map(|(_mark, name)| DumpScript::named(Path::new(name))) {
-            let folder = Path::new("work").join(FURTHER_FOLDER);
-            let mut names = spec.further.iter().map(|further| further.rules.name.as_str());
-            let name = names.find(|name| file.starts_with(folder.join(name)));
-            spec.scripts.entry(name.unwrap_or(DumpRules::OWN).to_owned()).or_insert(script);
+            let owner = owner_of(spec, file).unwrap_or(DumpRules::OWN).to_owned();
+            spec.scripts.entry(owner).or_insert(script);
         }
     }
     spec.scripts.len() > count && spec.rules().check().is_ok()
+}
+
+/// Returns the further image that has a file of the state, or `None` for the program's own. Of the
+/// services that may change a volume, the first one has it.
+fn owner_of<'a>(spec: &'a ProgramSpec, file: &Path) -> Option<&'a str> {
+    let file = file.strip_prefix("work").ok()?;
+    let mut names = spec.further.iter().map(|further| further.rules.name.as_str());
+    let Some(bundle) = &spec.bundle else {
+        return names.find(|name| file.starts_with(Path::new(FURTHER_FOLDER).join(name)));
+    };
+    let mut lasting = bundle.contents().services.iter().filter(|service| !service.job);
+    let owner =
+        lasting.find(|service| service.mounts.values().any(|mount| mount.can_change(file)))?;
+    names.find(|name| *name == owner.name)
 }
 
 #[cfg(test)]

@@ -258,6 +258,12 @@ impl Launcher {
         let images = spec.further.iter();
         let images = images.map(|spec| (spec.rules.name.clone(), spec.image.archive.path.clone()));
         let scripts = spec.scripts.values().filter(|script| !script.is_built_in());
+        let bundle = spec.bundle.as_ref().map(|bundle| {
+            let path = self.dir.join(format!("{}.bundle", bundle.hash()));
+            // The start reports a file that is missing.
+            let _ = bundle.write(&path);
+            path
+        });
         ProgramPlan {
             command: spec.rules().join(&spec.run).into(),
             number: u16::try_from(number).unwrap_or(u16::MAX),
@@ -267,6 +273,7 @@ impl Launcher {
             further: FurtherInputs {
                 images: images.collect(),
                 scripts: Vec::from_iter(scripts.map(|script| script.source.clone())),
+                bundle,
             },
             inherits: None,
             system: None,

@@ -8,7 +8,9 @@ use quorate_config::{
 use quorate_gateway::ProgramWarning;
 use quorate_host::{
     CallRules,
-    program::{FurtherImage, Mechanism, MissingPorts, Notice, NoticeBoard, Profile},
+    program::{
+        self, Bundle, FurtherImage, Image, Mechanism, MissingPorts, Notice, NoticeBoard, Profile,
+    },
 };
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -23,6 +25,8 @@ pub(super) const CALL_WAIT: Duration = Duration::from_secs(30);
 pub(super) struct Settings {
     pub(super) service: Service,
     pub(super) rules: CallRules,
+    /// The Compose files that name the program, quoted for a shell.
+    pub(super) named_files: Option<String>,
     /// The user's timeouts, which the doctor leaves alone.
     pub(super) given_start_timeout: Option<Duration>,
     pub(super) is_call_timeout_given: bool,
@@ -49,7 +53,9 @@ impl Settings {
 
     /// Returns the options of `quorate dev` for these settings.
     pub(super) fn options(&self) -> Option<String> {
-        self.spec().map(|spec| command_line::options(spec, &self.rules))
+        let options = command_line::options(self.spec()?, &self.rules);
+        let files = self.named_files.as_deref().unwrap_or_default();
+        Some(format!("{files} {options}").trim().to_owned())
     }
 
     /// Returns how long a replica would wait for the start.
@@ -108,8 +114,12 @@ impl Settings {
             if let Notice::PortsClosed(missing) = &notice {
                 adopt_ports(spec, missing);
             }
-            if let (Notice::WritesOutside(folder), Some(image)) = (notice, &mut spec.image) {
-                add_volume(image, folder);
+            match (notice, &mut spec.image) {
+                (Notice::WritesOutside(folder), _) if spec.bundle.is_some() => {
+                    spec.bundle = with_volume(spec, &folder).or(spec.bundle.take());
+                }
+                (Notice::WritesOutside(folder), Some(image)) => add_volume(image, folder),
+                _ => {}
             }
         }
         if self.given_start_timeout.is_none() && seen.start * SLOWDOWN > start_timeout {
@@ -150,6 +160,8 @@ impl Settings {
             }
             (Notice::WritesOutside(folder), Some(spec)) => {
                 spec.image.as_ref().is_some_and(|image| is_in_volume(image, folder))
+                    || find_service(spec, folder)
+                        .is_some_and(|(service, _image, path)| service.keeps(path))
             }
             _ => false,
         };
@@ -180,6 +192,39 @@ fn adopt_ports(spec: &mut ProgramSpec, missing: &MissingPorts) {
     if adopting.rules().check().is_ok() {
         *spec = adopting;
     }
+}
+
+/// Returns the service, its image and the path that a notice names as `PATH` or `NAME=PATH`.
+fn find_service<'a>(
+    spec: &'a ProgramSpec,
+    folder: &'a str,
+) -> Option<(&'a program::Service, &'a Image, &'a str)> {
+    let (name, image, path) = match folder.split_once("=/").filter(|_| !folder.starts_with('/')) {
+        Some((name, _path)) => {
+            let further = spec.further.iter().find(|further| further.rules.name == name)?;
+            (name, &further.image, &folder[name.len() + 1..])
+        }
+        None => {
+            let own = spec.image.as_ref()?;
+            (own.rules.name.as_deref()?, &own.image, folder)
+        }
+    };
+    Some((spec.bundle.as_ref()?.service(name)?, image, path))
+}
+
+/// Like [`add_volume`], for a service. Returns the new bundle.
+fn with_volume(spec: &ProgramSpec, folder: &str) -> Option<Bundle> {
+    let (service, image, path) = find_service(spec, folder)?;
+    let mut running = image.clone();
+    running.config = running.config.with(Some(service));
+    if service.keeps(path) || running.may_have_code_in(path) {
+        return None;
+    }
+    let mut contents = spec.bundle.as_ref()?.contents().clone();
+    let changed = contents.services.iter_mut().find(|it| it.name == service.name)?;
+    changed.add_volume(path);
+    let bundle = Bundle::new(contents).ok()?;
+    image.check_service(&bundle, bundle.service(&service.name)?).is_ok().then_some(bundle)
 }
 
 fn is_in_volume(spec: &ImageSpec, folder: &str) -> bool {
@@ -220,6 +265,7 @@ mod tests {
     fn timeouts_grow_with_what_was_measured_unless_the_user_named_them() {
         let fitted = |is_given: bool, start_ms, call_ms| {
             let mut settings = Settings {
+                named_files: None,
                 service: Service::Managed(
                     ProgramSpec { run: "x".into(), ..ProgramSpec::default() }.into(),
                 ),

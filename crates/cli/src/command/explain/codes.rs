@@ -148,6 +148,23 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "option-ignored":
         "The command went on without this option. It belongs to another mode, or the cluster or \
          an existing quorate.toml has another value. Omit it.";
+    "compose":
+        "The Compose files ask for something that Quorate cannot honour. Each problem has its \
+         file, its line, its key and a remedy. To leave your file as it is, name a second one \
+         after it: `KEY: !reset null` there removes a key, and `profiles: [unused]` a service. \
+         docs/reference/compose.md lists all keys.";
+    "compose-image":
+        "A service's image comes from its `x-quorate: {file: IMAGE.tar}`, or else from the local \
+         Docker, the cache or its registry. None of those had a complete one. An image with \
+         `build` is never pulled, because anybody may own its name. Nothing was changed.";
+    "compose-packed":
+        "A file of `quorate pack` is damaged, is from a later release, or cannot be written. \
+         Reading one needs room for its images in the temporary folder, which TMPDIR names.";
+    "deploy-keeps-password":
+        "The official images of PostgreSQL, MariaDB, MySQL and MongoDB set a password only when \
+         they create their database. So the old one stays valid, and services with the new one \
+         cannot log in. Add a job to the same version that logs in with either, and sets the new \
+         one. docs/reference/compose.md has an example.";
     "program-options":
         "An option for the program is invalid, or does not fit the others. The message names it. \
          A body rule has a route that may end with `*`, a regular expression with a group or a \

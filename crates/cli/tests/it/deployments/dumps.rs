@@ -127,8 +127,12 @@ fn fail_a_checkpoints_dump(verb: &str, members: &str, stopped: Option<usize>) {
     wait_for("a failed dump", || order("tea") & fixture.has_logged("no luck"));
     wait_for("an answer", || order("tea"));
     if members.len() > 2 {
-        let reason = fixture.wait_for_hold("dump script load");
-        assert!(reason.contains("no luck") && fixture.signed(0) == 0, "{reason}");
+        // A slow replica may see the votes before it runs the script.
+        fixture.wait_for_hold("the last dump was given up");
+        let hold = |replica| fixture.status(replica).as_ref().and_then(hold_in);
+        let has_cause = |it: String| it.contains("dump script load") && it.contains("no luck");
+        wait_for("a hold with its cause", || (0..4).filter_map(hold).any(has_cause));
+        assert_eq!(fixture.signed(0), 0);
     }
     signal(Signal::CONT);
 

@@ -86,7 +86,7 @@ fn a_lock_in_memory_holds_a_checkpoint_until_it_expires() {
 
 #[test]
 fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_held() {
-    let Some((fixture, _dev)) = Fixture::office("time.sleep(3)") else { return };
+    let Some((fixture, _dev)) = Fixture::office("time.sleep(4)") else { return };
     fixture.pass_checkpoint();
     fixture.post("/orders", "assam");
     fixture.pass_checkpoint();

@@ -121,6 +121,9 @@ pub struct ProfileChange {
     /// The hash of the variables.
     #[serde(skip_serializing_if = "is_default")]
     pub env_file: Change<String>,
+    /// The hash of a bundle, which is never inherited.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bundle: Option<String>,
     /// The further images that change.
     #[serde(skip_serializing_if = "is_default")]
     pub with: Vec<FurtherImage>,
@@ -171,6 +174,7 @@ impl ProfileChange {
             (2, named.root.is_some()),
             (3, named.env_file.is_some() || named.image.is_some()),
             (4, has_user || has_databases || named.has(Mechanism::Settle)),
+            (5, named.bundle.is_some()),
         ];
         match needs.into_iter().rfind(|(_edition, is_needed)| *is_needed) {
             Some((edition, _)) => Self { folder: true, edition: self.edition.max(edition), ..self },
@@ -189,8 +193,24 @@ impl ProfileChange {
             volatile: change.volatile.apply(Some(last.volatile)).unwrap_or_default(),
             root: change.root.apply(last.root),
             env_file: change.env_file.apply(last.env_file),
+            bundle: change.bundle,
             ..last
         }
+    }
+
+    /// Returns what the new version may inherit. A Compose file is complete, so no image, volume,
+    /// port, user or variable passes into its version, or out of it.
+    pub(crate) fn inheritable(&self, last: Profile) -> Profile {
+        if self.bundle.is_none() && last.bundle.is_none() {
+            return last;
+        }
+        let [old, new] = [&last.image, &self.image].map(|image| image.as_ref()?.name.as_ref());
+        let mut dump = last.dump.clone();
+        if let Some(dump) = dump.as_mut().filter(|_dump| old.is_some() && old != new) {
+            dump.scripts.remove(DumpRules::OWN);
+        }
+        let with = Vec::new();
+        Profile { root: None, image: None, env_file: None, bundle: None, with, dump, ..last }
     }
 
     /// Returns what the new version adds to its image, if it has one.
@@ -198,7 +218,8 @@ impl ProfileChange {
         match self.image.clone() {
             Some(rules) => {
                 // An application may keep everything in its database.
-                let none = (!self.with.is_empty()).then(ImageRules::default);
+                let needs_none = !self.with.is_empty() || self.bundle.is_some();
+                let none = needs_none.then(ImageRules::default);
                 rules.inheriting(last.image.as_ref().or(none.as_ref())).map(Some)
             }
             None if last.image.is_some() && self.root == Change::Keep => {
@@ -240,6 +261,23 @@ impl Profile {
     /// Returns the profile of the next version. It must not depend on the build, or one deployment
     /// would get two hashes.
     pub(crate) fn apply(self, change: &ProfileChange) -> Result<Self, String> {
+        let before = self.subnet().program;
+        let next = change.inheritable(self).inherit(change)?;
+        // One version's image saves what the next one's loads, and each finds its script by name.
+        let is_moved = |name: &String| name == DumpRules::OWN || Some(name) == before.as_ref();
+        if next.bundle.is_some()
+            && before.is_some()
+            && before != next.subnet().program
+            && next.dump.iter().flat_map(|dump| dump.scripts.keys()).any(is_moved)
+        {
+            return Err("another service gets the requests, so neither it nor the former one can \
+                        have a dump script; add those in a later version"
+                .to_owned());
+        }
+        Ok(next)
+    }
+
+    fn inherit(self, change: &ProfileChange) -> Result<Self, String> {
         let image = change.next_image(&self)?;
         // Every release that knows `folder` knows `contained` too.
         let folder = self.folder || change.folder;
@@ -279,5 +317,24 @@ mod tests {
         };
         assert_eq!(change.join("run"), command);
         assert_eq!(ProfileChange::split(command), Ok((change, "run")));
+    }
+
+    #[test]
+    fn only_options_and_scripts_pass_into_and_out_of_a_version_with_a_bundle() {
+        let rules = |names: &str| {
+            let names = format!("folder contained edition-5 trace namespaces image {names}");
+            let names = names.replace('#', &"1".repeat(64));
+            Profile::of_names(&Vec::from_iter(names.split(' ').map(str::to_owned))).unwrap()
+        };
+        let options = "root-# host-web volume-/a user-7 service-port-81 env-file-# with-old=#";
+        let compose = "root-# host-web bundle-# with-db=#";
+        for (last, asked, expected) in [
+            (format!("{options} dump-#"), compose, format!("{compose} dump-#")),
+            (format!("{compose} dump-db=#"), "root-# volume-/b", "root-# volume-/b".to_owned()),
+            ("root-# host-db bundle-# dump-#".to_owned(), compose, compose.to_owned()),
+        ] {
+            let change = ProfileChange::split(&rules(asked).join("")).unwrap().0;
+            assert_eq!(rules(&last).apply(&change), Ok(rules(&expected)), "{last}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Names the images that run beside a version's own. Deployments inherit each of them.
 
-use super::{profile::Profile, volumes::ImageRules};
+use super::{preamble::is_default, profile::Profile, volumes::ImageRules};
 use crate::{
     program::{ProfileChange, subnet::Subnet},
     text::parse_digest,
@@ -10,12 +10,16 @@ use std::collections::BTreeSet;
 
 pub(super) const PREFIX: &str = "with-";
 
-const IMAGES_MAX: usize = 4;
+/// In a name of a rule, it stands for the ports of a worker.
+const NO_PORTS: &str = ":none";
+
+const SHARING_IMAGES_MAX: usize = 4;
 const PORTS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
+const SERVICE_NAME_BYTES_MAX: usize = 63;
 const RUN_BYTES_MAX: usize = 4 << 10;
 
-/// An image that starts before the program, such as its database.
+/// An image that runs beside the program, such as its database.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FurtherImage {
@@ -32,9 +36,15 @@ pub struct FurtherImage {
     /// What replaces the ports that it exposes. In a request for a version, none return to those.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ports: Option<BTreeSet<u16>>,
+    /// Whether it has no ports, whatever it exposes. In a request for a version, `ports` end that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub worker: bool,
 }
 
 impl FurtherImage {
+    /// The most of them in a network of their own.
+    pub const COUNT_MAX: usize = 15;
+
     /// Returns the image with this name, which is added if the list lacks it.
     pub fn named_in<'a>(all: &'a mut Vec<Self>, name: &str) -> &'a mut Self {
         let position = all.iter().position(|image| image.name == name).unwrap_or(all.len());
@@ -48,7 +58,7 @@ impl FurtherImage {
     /// order, unless the request names all of them.
     pub fn inherit(asked: &[Self], last: &[Self]) -> Result<Vec<Self>, String> {
         let mut all = last.to_vec();
-        for Self { name, id, volumes, run, ports } in asked.iter().cloned() {
+        for Self { name, id, volumes, run, ports, worker } in asked.iter().cloned() {
             let image = Self::named_in(&mut all, &name);
             if image.id.is_empty() && id.is_empty() {
                 return Err(format!(
@@ -61,7 +71,9 @@ impl FurtherImage {
             }
             image.volumes.extend(volumes);
             image.run = run.or(image.run.take()).filter(|words| !words.is_empty());
-            image.ports = ports.or(image.ports.take()).filter(|ports| !ports.is_empty());
+            image.worker = worker || image.worker && ports.is_none();
+            let ports = ports.or(image.ports.take());
+            image.ports = ports.filter(|ports| !ports.is_empty() && !worker);
         }
         all.retain(|image| image.id != ProfileChange::NONE);
         let position = |image: &Self| {
@@ -76,6 +88,7 @@ impl FurtherImage {
     /// A command may hold a password, so it has no name.
     pub(super) fn names(&self) -> impl Iterator<Item = String> {
         let ports = self.ports.iter().flatten().map(|port| format!(":{port}"));
+        let ports = ports.chain(self.worker.then(|| NO_PORTS.to_owned()));
         let values = [&self.id].into_iter().chain(&self.volumes).cloned().chain(ports);
         values.map(|value| format!("{PREFIX}{}={value}", self.name))
     }
@@ -86,6 +99,8 @@ impl FurtherImage {
         let image = Self::named_in(all, &name.to_ascii_lowercase());
         if value.starts_with('/') {
             image.volumes.insert(value.to_owned());
+        } else if value.eq_ignore_ascii_case(NO_PORTS) {
+            image.worker = true;
         } else if let Some(port) = value.strip_prefix(':') {
             image.ports.get_or_insert_default().insert(port.parse().ok()?);
         } else {
@@ -115,13 +130,28 @@ impl FurtherImage {
         Ok(())
     }
 
-    pub(super) fn check_all(all: &[Self]) -> Result<(), String> {
+    /// Like [`Self::check_name`], for the names that Compose allows too.
+    pub fn check_service_name(name: &str) -> Result<(), String> {
+        let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.');
+        if !(1..=SERVICE_NAME_BYTES_MAX).contains(&name.len())
+            || name.starts_with('.')
+            || !name.bytes().all(is_plain)
+            || name == "localhost"
+        {
+            return Err(format!(
+                "a host name has up to {SERVICE_NAME_BYTES_MAX} letters, digits, `-`, `_` and \
+                 inner dots, and is not localhost"
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_all(all: &[Self], count_max: usize) -> Result<(), String> {
         let names = BTreeSet::from_iter(all.iter().map(|image| &image.name));
-        if all.len() > IMAGES_MAX || names.len() < all.len() {
-            return Err(format!("--with takes at most {IMAGES_MAX} images, with different names"));
+        if all.len() > count_max || names.len() < all.len() {
+            return Err(format!("--with takes at most {count_max} images, with different names"));
         }
         for image in all {
-            Self::check_name(&image.name)?;
             image.rules(None).check()?;
             let is_list = |ports: &BTreeSet<u16>| {
                 (1..=PORTS_MAX).contains(&ports.len()) && !ports.contains(&0)
@@ -147,27 +177,33 @@ impl Profile {
     /// Returns the rules under which one of the version's further images runs.
     pub(crate) fn of_further(&self, image: &FurtherImage, port: Option<u16>) -> Self {
         let root = Some(image.id.clone());
-        Self { root, image: Some(image.rules(port)), with: Vec::new(), dump: None, ..self.clone() }
+        let image = Some(image.rules(port));
+        Self { root, image, with: Vec::new(), bundle: None, dump: None, ..self.clone() }
     }
 
     /// Returns the images of its own network.
     pub(crate) fn subnet(&self) -> Subnet {
         let program = self.image.as_ref().and_then(|image| image.name.clone());
-        Subnet { program, further: self.further_names() }
+        Subnet { program, further: self.further_names(), aliases: Vec::new() }
     }
 
-    /// Checks the rules that only a network of its own can follow.
-    pub(super) fn check_network(&self) -> Result<(), String> {
-        let Subnet { program, further } = self.subnet();
-        let has_ports = self.with.iter().any(|image| image.ports.is_some());
-        if (program.is_some() || has_ports) && !self.has_own_network() {
+    /// Checks its further images, and the rules that only a network of its own can follow.
+    pub(super) fn check_further(&self) -> Result<(), String> {
+        let has_network = self.has_own_network();
+        let count_max = if has_network { FurtherImage::COUNT_MAX } else { SHARING_IMAGES_MAX };
+        FurtherImage::check_all(&self.with, count_max)?;
+        let Subnet { program, further, .. } = self.subnet();
+        let has_ports = self.with.iter().any(|image| image.ports.is_some() || image.worker);
+        if (program.is_some() || has_ports) && !has_network {
             return Err("--image NAME= and --service-port NAME= need --edition 5".to_owned());
         }
-        let Some(name) = program else { return Ok(()) };
-        if further.contains(&name) {
+        if let Some(name) = program.as_ref().filter(|name| further.contains(name)) {
             return Err(format!("--image and --with both name {name:?}; rename one of them"));
         }
-        FurtherImage::check_name(&name)
+        program.iter().chain(&further).try_for_each(|name| match self.bundle {
+            Some(_) => FurtherImage::check_service_name(name),
+            None => FurtherImage::check_name(name),
+        })
     }
 
     /// Returns the names of the version's further images.
@@ -180,6 +216,7 @@ impl Profile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::Mechanism;
 
     fn images(names: &str) -> Vec<FurtherImage> {
         let names = names.replace("=1", &format!("={}", "1".repeat(64)));
@@ -198,6 +235,7 @@ mod tests {
             ("cache=b db=a", "cache=b db=a db=/Data"),
             ("db=none", "cache=b"),
             ("db=:5433", "db=a db=/Data db=:5433 cache=b"),
+            ("cache=:none", "db=a db=/Data cache=b cache=:none"),
         ] {
             let inherited = FurtherImage::inherit(&images(asked), &images("db=a db=/Data cache=b"));
             assert_eq!(inherited, Ok(images(expected)), "{asked}");
@@ -224,6 +262,8 @@ mod tests {
             ("edition-5 host-web with-db=:5433", ""),
             ("edition-4 host-web", "need --edition 5"),
             ("edition-4 with-db=:5433", "need --edition 5"),
+            ("edition-5 with-db=:none", ""),
+            ("edition-4 with-db=:none", "need --edition 5"),
             ("edition-5 host-db", "both name \"db\""),
             ("edition-5 host-localhost", "cannot name an image"),
             ("edition-5 with-db=:0", "ports above 0"),
@@ -238,12 +278,25 @@ mod tests {
     }
 
     #[test]
-    fn only_four_images_with_plain_names_and_volumes_are_taken() {
-        assert_eq!(FurtherImage::check_all(&images("db=1 db=/data my-cache_2=1")), Ok(()));
-        let five = "a=1 b=1 c=1 d=1 e=1";
-        for names in [five, "..=1", "a/b=1", "=1", "127=1", "localhost=1", "db=x", "db=1 db=/../a"]
-        {
-            assert!(FurtherImage::check_all(&images(names)).is_err(), "{names}");
+    fn only_so_many_images_with_plain_names_and_volumes_are_taken() {
+        let check = |names: &str, edition| {
+            let rules = Profile { with: images(names), edition, ..Profile::NEWEST };
+            rules.with(Mechanism::DEFAULT.into(), Vec::new()).check_further()
+        };
+        assert_eq!(check("db=1 db=/data my-cache_2=1", 4), Ok(()));
+        let many = |count| String::from_iter((0..count).map(|number| format!("n{number}=1 ")));
+        assert_eq!(check(&many(15), 5), Ok(()));
+        assert!(check(&many(5), 4).is_err() && check(&many(16), 5).is_err());
+        for names in ["..=1", "a/b=1", "=1", "127=1", "localhost=1", "db=x", "db=1 db=/../a"] {
+            assert!(check(names, 5).is_err(), "{names}");
         }
+    }
+
+    #[test]
+    fn named_ports_end_a_worker_and_a_worker_ends_them() {
+        let next = |asked, last| FurtherImage::inherit(&images(asked), &images(last)).unwrap();
+        assert_eq!(next("db=b", "db=a db=:none"), images("db=b db=:none"));
+        assert_eq!(next("db=:80", "db=a db=:none"), images("db=a db=:80"));
+        assert_eq!(next("db=:none", "db=a db=:80"), images("db=a db=:none"));
     }
 }

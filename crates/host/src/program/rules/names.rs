@@ -11,6 +11,7 @@ use crate::program::{ImageRules, Mechanism};
 const OWN_PORT_PREFIX: &str = "own-port-";
 const ROOT_PREFIX: &str = "root-";
 const ENV_FILE_PREFIX: &str = "env-file-";
+const BUNDLE_PREFIX: &str = "bundle-";
 const IMAGE: &str = "image";
 const SERVICE_PORT_PREFIX: &str = "service-port-";
 const VOLUME_PREFIX: &str = "volume-";
@@ -36,6 +37,9 @@ impl Profile {
                 }
                 other if other.starts_with(ENV_FILE_PREFIX) => {
                     rules.env_file = Some(other[ENV_FILE_PREFIX.len()..].to_owned())
+                }
+                other if other.starts_with(BUNDLE_PREFIX) => {
+                    rules.bundle = Some(other[BUNDLE_PREFIX.len()..].to_owned())
                 }
                 other if other.starts_with(dumps::PREFIX) => {
                     let dump = rules.dump.get_or_insert_default();
@@ -92,6 +96,7 @@ impl Profile {
         let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
         let root = self.root.iter().map(|hash| format!("{ROOT_PREFIX}{hash}"));
         let env_file = self.env_file.iter().map(|hash| format!("{ENV_FILE_PREFIX}{hash}"));
+        let bundle = self.bundle.iter().map(|hash| format!("{BUNDLE_PREFIX}{hash}"));
         let image = self.image.iter().flat_map(|ImageRules { port, volumes, user, name }| {
             let port = port.map(|port| format!("{SERVICE_PORT_PREFIX}{port}"));
             let volumes = volumes.iter().map(|path| format!("{VOLUME_PREFIX}{path}"));
@@ -101,7 +106,7 @@ impl Profile {
         });
         let dump = self.dump.iter().flat_map(DumpRules::names);
         let further = self.with.iter().flat_map(FurtherImage::names);
-        let inputs = root.chain(image).chain(env_file).chain(further).chain(dump);
+        let inputs = root.chain(image).chain(env_file).chain(bundle).chain(further).chain(dump);
         plain.chain(edition).chain(ports).chain(inputs).collect()
     }
 }

@@ -81,7 +81,7 @@ pub(super) fn join<T: Default + PartialEq + Serialize>(rules: &T, line: &str) ->
     format!("{START}{}\n{line}", serde_json::to_string(rules).unwrap_or_default())
 }
 
-pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(in crate::program) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

@@ -62,7 +62,10 @@ pub struct Profile {
     /// The hash of the variables of `--env-file`, in hex.
     #[serde(skip_serializing_if = "is_default")]
     pub env_file: Option<String>,
-    /// The images that start before its own, in this order.
+    /// The hash of its services' settings and mounted files, in hex, if it has a Compose file.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bundle: Option<String>,
+    /// The images that run beside its own, in the order of their start.
     #[serde(skip_serializing_if = "is_default")]
     pub with: Vec<FurtherImage>,
     /// How its databases are dumped.
@@ -87,6 +90,7 @@ impl Profile {
         root: None,
         image: None,
         env_file: None,
+        bundle: None,
         with: Vec::new(),
         dump: None,
         again: None,
@@ -129,6 +133,18 @@ impl Profile {
         parse_digest(self.env_file.as_ref()?)
     }
 
+    /// Returns the hash of the version's bundle.
+    #[must_use]
+    pub fn bundle_hash(&self) -> Option<Digest> {
+        parse_digest(self.bundle.as_ref()?)
+    }
+
+    /// Whether the folder `quorate` of its state holds the data of further images or of services.
+    #[must_use]
+    pub fn has_further_folder(&self) -> bool {
+        !self.with.is_empty() || self.bundle.is_some()
+    }
+
     /// Returns the hashes of the version's dump scripts.
     pub fn scripts(&self) -> impl Iterator<Item = Digest> {
         self.dump.iter().flat_map(DumpRules::hashes)
@@ -152,10 +168,10 @@ impl Profile {
         {
             return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
         }
+        self.check_bundle()?;
         self.check_inputs()?;
         self.image.iter().try_for_each(ImageRules::check)?;
-        FurtherImage::check_all(&self.with)?;
-        self.check_network()?;
+        self.check_further()?;
         self.dump.iter().try_for_each(|dump| dump.check(&self.further_names()))?;
         let ports = &self.own_ports;
         if ports.is_empty() {
@@ -167,6 +183,26 @@ impl Profile {
         if ports.len() > Self::OWN_PORTS_MAX || ports.contains(&0) || ports.contains(&AGREED_PORT) {
             let max = Self::OWN_PORTS_MAX;
             return Err(format!("--own-port takes at most {max} ports, other than {AGREED_PORT}"));
+        }
+        Ok(())
+    }
+
+    fn check_bundle(&self) -> Result<(), &'static str> {
+        if self.bundle.is_none() {
+            return Ok(());
+        }
+        if !self.has_own_network() || !self.has(Mechanism::Trace) {
+            return Err("a Compose file needs edition 5, with `trace` and `namespaces` in --agree");
+        }
+        let is_plain = |image: &ImageRules| {
+            image.name.is_some() && image.volumes.is_empty() && image.user.is_none()
+        };
+        if self.bundle_hash().is_none()
+            || !self.image.as_ref().is_some_and(is_plain)
+            || self.env_file.is_some()
+            || self.with.iter().any(|image| !image.volumes.is_empty() || image.run.is_some())
+        {
+            return Err("a Compose file takes no options for images, volumes or variables");
         }
         Ok(())
     }
@@ -205,6 +241,9 @@ impl Profile {
 
     /// Checks that a version with these rules can run on a chain with a layer 2.
     pub fn check_layer2(&self) -> Result<(), &'static str> {
+        if self.bundle.is_some() {
+            return Err("layer 2 takes no Compose file; use --image");
+        }
         if self.dump.is_some() || !self.with.is_empty() {
             return Err("layer 2 takes neither --dump nor --with");
         }

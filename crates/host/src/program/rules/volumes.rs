@@ -44,7 +44,7 @@ pub(crate) fn is_reserved(path: &str) -> bool {
     first.is_empty() || RESERVED_FOLDERS.contains(&first)
 }
 
-fn check_user(user: &str) -> Result<(), String> {
+pub(crate) fn check_user(user: &str) -> Result<(), String> {
     let is_plain =
         |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_graphic());
     if user.len() > USER_BYTES_MAX || user.split(':').count() > 2 || !user.split(':').all(is_plain)

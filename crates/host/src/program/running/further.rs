@@ -1,9 +1,9 @@
-//! Runs a program's further images. They start before it, and stop after it, in reverse.
+//! Runs a program's further images. They start in their order, and stop in reverse.
 //!
 //! Each has its own guard, tracer, overlay and process ids. If one ends, the whole program is lost.
 
 use super::{
-    IMAGE_REST, IMAGE_SETTLE_TIMEOUT, idle,
+    IMAGE_REST, IMAGE_SETTLE_TIMEOUT, idle, jobs,
     part::{PreparedPart, RunningPart},
     port_watch::{PortWatch, RestClock, find_missing},
     timed,
@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep};
 
 /// A database creates its files at its first start, so it gets this many times the start time.
 const START_FACTOR: u32 = 4;
+
+const MAY_BE_JOB: &str = "(if this service is meant to exit, give it `x-quorate: {job: true}`)";
 
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
@@ -49,11 +51,92 @@ impl ProgramPlan {
 
 /// The images that run, in the order of their start. Dropping this stops them.
 #[derive(Debug, Default)]
-pub(super) struct FurtherImages(Vec<RunningPart>);
+pub(super) struct FurtherImages {
+    all: Vec<RunningPart>,
+    /// How many have started before the program, once that has.
+    earlier: Option<usize>,
+}
+
+/// The images that start before the program, or after it.
+#[derive(Clone, Copy)]
+pub(super) enum Side {
+    Earlier,
+    Later,
+}
 
 impl FurtherImages {
-    /// Starts an image, and waits until it listens. No connection is made, which it would notice.
+    /// Notes that the program starts now.
+    pub(super) fn mark_program(&mut self) {
+        self.earlier = Some(self.all.len());
+    }
+
+    fn on_side(&mut self, side: Side) -> &mut [RunningPart] {
+        let count = self.earlier.unwrap_or(self.all.len());
+        match side {
+            Side::Earlier => &mut self.all[..count],
+            Side::Later => &mut self.all[count..],
+        }
+    }
+
+    /// Starts an image, and waits until it is ready for the next.
     pub(super) async fn start(
+        &mut self,
+        prepared: PreparedPart,
+        wiring: &mut Wiring,
+    ) -> Result<(), ProgramError> {
+        if prepared.part.runs_once() {
+            let ended = jobs::run(prepared, wiring).await;
+            // The end of a database explains that of its client.
+            return wiring.try_wait().or_else(|| self.try_wait()).map_or(ended, Err);
+        }
+        let is_service = prepared.part.service().is_some();
+        let count = self.all.len();
+        let started = if prepared.part.exposed.is_empty() {
+            self.start_worker(prepared, wiring).await
+        } else {
+            self.start_server(prepared, wiring).await
+        };
+        let own = self.all.get(count).filter(|_own| is_service).map(|own| &own.command);
+        match started {
+            Err(ProgramError::Ended { command, output }) if Some(&command) == own => {
+                let output = format!("{output}\n{MAY_BE_JOB}").trim_start().to_owned();
+                Err(ProgramError::Ended { command, output })
+            }
+            started => started,
+        }
+    }
+
+    /// Waits until it rests, and under `timers` all images. Nothing else shows that it has started.
+    async fn start_worker(
+        &mut self,
+        prepared: PreparedPart,
+        wiring: &mut Wiring,
+    ) -> Result<(), ProgramError> {
+        let plan = prepared.part.plan.clone();
+        let deadline = Instant::now() + plan.start_timeout;
+        let timeline = prepared.timeline.clone();
+        let own_wiring = wiring.of_part(&prepared.part, false)?;
+        let running = prepared.start(own_wiring, false).await?;
+        let guard = running.guard.pid().unwrap_or_default();
+        self.all.push(running);
+        let mut has_rested = idle::wait_until_rested(guard, IMAGE_REST, plan.start_timeout).await;
+        if has_rested && let Some(timeline) = &timeline {
+            timed::finish_start(Some(timeline), &plan, deadline).await;
+            has_rested = !timeline.lock().await.settler.has_given_up();
+        }
+        wiring.try_wait().or_else(|| self.try_wait()).map_or(Ok(()), Err)?;
+        match self.all.last().filter(|_worker| !has_rested) {
+            Some(worker) => Err(ProgramError::NotResting {
+                command: worker.command.clone(),
+                after: plan.start_timeout,
+                output: worker.output.last_lines(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until it listens. No connection is made, which it would notice.
+    async fn start_server(
         &mut self,
         prepared: PreparedPart,
         wiring: &mut Wiring,
@@ -65,7 +148,7 @@ impl FurtherImages {
         let timeline = prepared.timeline.clone();
         let running = prepared.start(own_wiring, false).await?;
         let guard = running.guard.pid().unwrap_or_default();
-        self.0.push(running);
+        self.all.push(running);
         let view = wiring.view_of(&part);
         let missing = || find_missing(&part.name, &part.exposed, &view.list());
         let has_started = match &real_ports {
@@ -87,7 +170,7 @@ impl FurtherImages {
             }
         };
         let missing = if real_ports.is_none() { missing() } else { None };
-        if let Some(last) = self.0.last().filter(|_last| !has_started) {
+        if let Some(last) = self.all.last().filter(|_last| !has_started) {
             return Err(last.timeout_error(part.plan.start_timeout, missing));
         }
         missing.into_iter().for_each(|ports| part.plan.notices.post(Notice::PortsClosed(ports)));
@@ -114,31 +197,31 @@ impl FurtherImages {
     }
 
     pub(super) fn guards(&self) -> Vec<u32> {
-        self.0.iter().filter_map(|image| image.guard.pid()).collect()
+        self.all.iter().filter_map(|image| image.guard.pid()).collect()
     }
 
     pub(super) fn parts(&self) -> &[RunningPart] {
-        &self.0
+        &self.all
     }
 
     pub(super) fn on_request(&mut self) {
-        self.0.iter_mut().for_each(RunningPart::on_request);
+        self.all.iter_mut().for_each(RunningPart::on_request);
     }
 
     pub(super) async fn tell_tracers(&mut self, message: GuardMessage) {
-        for image in &mut self.0 {
+        for image in &mut self.all {
             image.tell_tracer(message).await;
         }
     }
 
     pub(super) fn try_wait(&mut self) -> Option<ProgramError> {
-        self.0.iter_mut().find_map(|image| image.guard.has_exited().then(|| image.exit_error()))
+        self.all.iter_mut().find_map(|image| image.guard.has_exited().then(|| image.exit_error()))
     }
 
     /// Like [`Self::try_wait`], but finds every end that the program can have noticed: a tracer
     /// closes its pipe before its image's sockets close.
     pub(super) async fn find_ended(&mut self, is_live: bool) -> Option<ProgramError> {
-        for image in &mut self.0 {
+        for image in &mut self.all {
             if has_ended(image, is_live).await {
                 return Some(image.exit_error());
             }
@@ -148,7 +231,7 @@ impl FurtherImages {
 
     /// Waits until one exits. Never returns if there are none.
     pub(super) async fn wait(&mut self) -> ProgramError {
-        let mut exits = Vec::from_iter(self.0.iter_mut().map(|image| {
+        let mut exits = Vec::from_iter(self.all.iter_mut().map(|image| {
             Box::pin(async {
                 image.guard.wait().await;
                 image.exit_error()
@@ -161,16 +244,20 @@ impl FurtherImages {
         .await
     }
 
-    pub(super) async fn stop(&mut self) {
-        for image in self.0.iter_mut().rev() {
+    pub(super) async fn stop(&mut self, side: Side) {
+        for image in self.on_side(side).iter_mut().rev() {
             image.stop().await;
         }
     }
 
-    /// Lets each image save. Returns how the first has ended that did not, and its output.
-    pub(super) async fn stop_after_saving(&mut self, grace: Duration) -> (Stopped, String) {
-        let mut outcome = (Stopped::Clean, String::new());
-        for image in self.0.iter_mut().rev() {
+    /// Lets each image save. `outcome` gets how the first has ended that did not, and its output.
+    pub(super) async fn stop_after_saving(
+        &mut self,
+        side: Side,
+        grace: Duration,
+        outcome: &mut (Stopped, String),
+    ) {
+        for image in self.on_side(side).iter_mut().rev() {
             image.wait_until_idle().await;
             let had_ended = has_ended(image, true).await;
             let (stopped, output) = image.stop_after_saving(grace).await;
@@ -178,10 +265,10 @@ impl FurtherImages {
             if stopped != Stopped::Clean
                 && (outcome.0 == Stopped::Clean || stopped == Stopped::Lost)
             {
-                outcome = (stopped, format!("{output}\n(that was the image of {})", image.command));
+                *outcome =
+                    (stopped, format!("{output}\n(that was the image of {})", image.command));
             }
         }
-        outcome
     }
 }
 

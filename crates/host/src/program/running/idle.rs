@@ -12,18 +12,19 @@ pub(crate) async fn wait_until_idle(root: u32, limit: Duration) {
     wait_for_samples(root, IDLE_SAMPLES, limit).await;
 }
 
-/// Like [`wait_until_idle`], but the processes must rest for this long.
-pub(crate) async fn wait_until_rested(root: u32, rest: Duration, limit: Duration) {
-    wait_for_samples(root, rest.div_duration_f32(SAMPLE_PERIOD) as u32, limit).await;
+/// Like [`wait_until_idle`], but the processes must rest for this long. Returns whether they have.
+pub(crate) async fn wait_until_rested(root: u32, rest: Duration, limit: Duration) -> bool {
+    wait_for_samples(root, rest.div_duration_f32(SAMPLE_PERIOD) as u32, limit).await
 }
 
-async fn wait_for_samples(root: u32, samples: u32, limit: Duration) {
+async fn wait_for_samples(root: u32, samples: u32, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     let mut idle = 0;
     while idle < samples && Instant::now() < deadline {
         sleep(SAMPLE_PERIOD.min(limit / 100)).await;
         idle = if process_tree(root.cast_signed()).into_iter().any(is_busy) { 0 } else { idle + 1 };
     }
+    idle == samples
 }
 
 #[cfg(test)]

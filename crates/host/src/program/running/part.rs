@@ -29,7 +29,7 @@ use crate::{
         versions::{
             PreparedInputs,
             image::{
-                ImageStart, OutsideWrites,
+                ImageStart, OutsideWrites, ServiceStart,
                 changes::Overlay,
                 further::{self, FurtherStart},
             },
@@ -42,7 +42,7 @@ use quorate_types::UnixMillis;
 use std::{
     collections::BTreeMap,
     fs, io,
-    path::{Path, PathBuf, absolute},
+    path::{PathBuf, absolute},
     time::Duration,
 };
 use tokio::process::Command;
@@ -63,7 +63,7 @@ pub(super) struct Part {
     /// The name under which [`DumpRules`] has its script.
     pub(super) name: String,
     pub(super) plan: ProgramPlan,
-    image: Option<ImageStart>,
+    pub(super) image: Option<ImageStart>,
     /// For a further image, the ports that it exposes.
     pub(super) exposed: Vec<u16>,
     /// Whether its version names those, so that they are no mere documentation.
@@ -75,7 +75,8 @@ pub(super) struct Part {
     script: Option<(DumpScript, &'static str)>,
 }
 
-/// A part whose folders were checked. No process may use those before it starts.
+/// A part whose folders were checked. Until it starts, only its shared volumes may change.
+#[derive(Debug)]
 pub(super) struct PreparedPart {
     pub(super) part: Part,
     /// `None` without the mechanism `timers`.
@@ -103,9 +104,9 @@ pub(super) struct RunningPart {
 }
 
 impl Part {
-    /// Returns the parts of a program in the order of their start, so the program itself is last.
+    /// Returns the parts of a program in the order of their start.
     pub(super) fn all_of(plan: &ProgramPlan, inputs: PreparedInputs) -> Vec<Self> {
-        let PreparedInputs { image, further, variables } = inputs;
+        let PreparedInputs { image, further, earlier, variables, .. } = inputs;
         let own = Self {
             name: DumpRules::OWN.to_owned(),
             plan: plan.clone(),
@@ -130,7 +131,7 @@ impl Part {
             ..own.clone()
         };
         let mut parts = Vec::from_iter(further.into_iter().map(part_of));
-        parts.push(own);
+        parts.insert(earlier, own);
         parts
     }
 
@@ -138,12 +139,21 @@ impl Part {
         self.name != DumpRules::OWN
     }
 
+    pub(super) fn service(&self) -> Option<&ServiceStart> {
+        self.image.as_ref()?.service.as_ref()
+    }
+
+    /// Whether it is meant to exit.
+    pub(super) fn runs_once(&self) -> bool {
+        self.script.is_some() || self.service().is_some_and(|service| service.is_job)
+    }
+
     /// Returns the ports on which it listens in a network of its own. The first gets requests.
     pub(super) fn expected_ports(&self) -> Vec<u16> {
         if self.is_further() {
             return self.exposed.clone();
         }
-        vec![self.image.as_ref().map_or(AGREED_PORT, |image| image.port)]
+        vec![self.image.as_ref().and_then(|image| image.port).unwrap_or(AGREED_PORT)]
     }
 
     /// Returns those ports with its host name, if it has one.
@@ -178,6 +188,9 @@ impl Part {
             agreed.start_seed += &format!(" {verb}");
         }
         part.plan.system = None;
+        if let Some(image) = part.image.as_mut().filter(|image| image.service.is_some()) {
+            image.add_missing_account();
+        }
         Self { script: Some((script, verb)), ..part }
     }
 
@@ -189,7 +202,8 @@ impl Part {
         } else if !plan.rules().with.is_empty() {
             further::create_parent(&self.program_home, plan.start_time())?;
         }
-        if let Some(image) = &self.image {
+        if let Some(image) = &mut self.image {
+            image.prepare_mounts([&self.program_home, &plan.home], plan.start_time())?;
             let last_files = plan.inherits.as_ref().and_then(InheritedFiles::shipped);
             image.fill_volumes(
                 &plan.home,
@@ -232,10 +246,7 @@ impl Part {
     /// Returns one line for each folder in which a script finds the data.
     fn list_state_folders(&self) -> String {
         let folders = match &self.image {
-            Some(image) => {
-                let volumes = image.folders.volumes.iter();
-                Vec::from_iter(volumes.map(|volume| Path::new("/").join(&volume.target)))
-            }
+            Some(image) => image.folders.of_outermost_volumes(),
             None => files::ROOTS.map(|root| self.plan.seen_home().join(root)).into(),
         };
         Vec::from_iter(folders.iter().map(|folder| folder.to_string_lossy())).join("\n")
@@ -273,13 +284,13 @@ impl PreparedPart {
 
     fn spawn(&self, wiring: PartWiring, timers: Option<TimerPaths>) -> io::Result<RunningPart> {
         let PartWiring { claimed, place, other_ports } = wiring;
-        let Part { plan, image, script, .. } = &self.part;
+        let Part { plan, image, .. } = &self.part;
         let image = image.as_ref();
         let rules = plan.rules();
         let is_traced = rules.has(Mechanism::Trace);
         let claimed_port = claimed.as_ref().map(|claimed| claimed.main.number());
         let usual_port = claimed_port.filter(|_port| !is_traced).unwrap_or(AGREED_PORT);
-        let port = image.map_or(usual_port, |image| image.port);
+        let port = image.and_then(|image| image.port).unwrap_or(usual_port);
         let real_port = claimed_port.unwrap_or(port);
         let subnet = place.as_ref().and_then(|place| Some(place.own.as_ref()?.0.clone()));
         image.iter().try_for_each(|image| image.command.restore_stop_signal())?;
@@ -304,7 +315,7 @@ impl PreparedPart {
             subnet,
             expected_ports: self.part.expected_ports(),
             other_ports,
-            announces_end: self.part.is_further() && script.is_none(),
+            announces_end: self.part.is_further() && !self.part.runs_once(),
             folders,
             clock_file: clock_file.as_ref().map(ClockFile::path),
             timers,
@@ -322,7 +333,7 @@ impl PreparedPart {
             traced,
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
             behaviour,
-            is_script: script.is_some(),
+            is_script: self.part.runs_once(),
         };
         let (guard, output) = self.start_guard(&ProcessRole::Guard(job, sandbox), port)?;
         let watch_outside = |overlay| OutsideWrites::new(overlay, plan.notices.clone());
@@ -346,7 +357,9 @@ impl PreparedPart {
     fn describe(&self, port: u16) -> String {
         let Part { name, plan, image, .. } = &self.part;
         match image {
-            _ if self.part.is_further() => format!("--with {name}"),
+            _ if self.part.is_further() && self.part.service().is_none() => {
+                format!("--with {name}")
+            }
             Some(_) => plan.line().to_owned(),
             None => plan.expand(plan.line(), port),
         }

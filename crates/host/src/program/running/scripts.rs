@@ -10,7 +10,10 @@ use crate::{
         ScriptFailure,
         files::{self, room::Room},
         sandbox::{NOT_CONFINED, stop::Stopped},
-        versions::{ProgramVersions, image::further::remove_others},
+        versions::{
+            ProgramVersions,
+            image::further::{UsedFolders, remove_others},
+        },
     },
     text::parse_digest,
 };
@@ -44,11 +47,15 @@ impl Program {
     /// Fills the program's folder, and lets the `next` version's scripts replace its files with a
     /// dump.
     pub(crate) async fn save_dump(&mut self, next: &Profile) -> Result<(), ProgramError> {
-        let parts = self.prepare().await?;
+        // The switch may have built one of the next version's volumes already.
+        let parts = self.prepare(next.bundle.is_some()).await?;
         self.run_scripts(&parts, &next.dump.clone().unwrap_or_default(), "save").await?;
-        let names = next.further_names();
-        let remove =
-            move |plan: &ProgramPlan| Ok(remove_others(&plan.home, &names, plan.start_time())?);
+        let next = next.clone();
+        let remove = move |plan: &ProgramPlan| {
+            let bundle = ProgramVersions::beside(&plan.home).bundle_of(&next)?;
+            let used = UsedFolders::before_start(&next, bundle.as_ref());
+            Ok(remove_others(&plan.home, &used, plan.start_time())?)
+        };
         self.in_background(remove).await
     }
 
@@ -103,7 +110,9 @@ impl Program {
         let run = part.with_script(script, verb);
         let prepare = move |plan: &ProgramPlan| Ok((run.prepare()?, plan.script_timeout()));
         let (mut prepared, limit) = self.in_background(prepare).await?;
-        let mut wiring = Wiring::start(&self.plan, &[]).await?;
+        // A service's host name has to resolve.
+        let named = if part.service().is_some() { std::slice::from_ref(part) } else { &[] };
+        let mut wiring = Wiring::start(&self.plan, named).await?;
         let file_times = self.plan.watch_times(self.plan.start_time());
         let timeline = self.plan.timeline(&wiring).await;
         prepared.timeline.clone_from(&timeline);

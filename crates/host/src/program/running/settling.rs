@@ -83,6 +83,11 @@ impl Settler {
         self.outputs.push(part.output.probe());
     }
 
+    /// Forgets the part that was added last. Its threads have exited, so the next look drops them.
+    pub(super) fn remove_last(&mut self) {
+        self.outputs.pop();
+    }
+
     pub(super) fn add_process(&mut self, child: Option<&Child>) {
         if let Some(process) = child.and_then(Child::pid) {
             self.threads.add_process(process);

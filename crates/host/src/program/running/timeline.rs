@@ -139,6 +139,12 @@ impl Timers {
         Ok(())
     }
 
+    /// Forgets the image that was added last, which has ended.
+    pub(super) fn remove_last(&mut self) {
+        self.guards.pop();
+        self.settler.remove_last();
+    }
+
     /// Returns when a request with this agreed time begins. The clock never goes back.
     pub(super) fn start_of(&self, time: UnixMillis) -> Duration {
         (Duration::from_millis(time.0) + STEADY_OFFSET).max(self.time.now + REQUEST_STEP)

@@ -102,7 +102,10 @@ impl Wiring {
         let behaviour = plan.behaviour();
         let mut wiring = Self::default();
         if behaviour.has_own_network {
-            let subnet = plan.rules().subnet();
+            let mut subnet = plan.rules().subnet();
+            for service in parts.iter().filter_map(Part::service) {
+                subnet.add_aliases(&service.name, &service.aliases);
+            }
             wiring.holder = Some(Holder::start(plan, NetworkPlan::Own(subnet.clone())).await?);
             wiring.images_by_port = parts.iter().flat_map(Part::named_ports).collect();
             wiring.subnet = Some(subnet);

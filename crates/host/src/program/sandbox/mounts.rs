@@ -198,7 +198,7 @@ fn build(
     if let Some(root) = &access.root {
         graft(&below(OLD, root), Path::new("/"), &mut access.open)?;
     }
-    make_read_only(&writable)
+    make_read_only(Path::new(NEW), &writable)
 }
 
 /// Fills a folder of the new root with the entries of a version's root, and adds them to `open`.
@@ -268,11 +268,12 @@ fn path_in_new_root(path: &Path) -> io::Result<PathBuf> {
     Ok(below(NEW, path))
 }
 
-pub(super) fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
+/// Makes the mounts in a folder read-only, except those that are `writable`.
+pub(super) fn make_read_only(folder: &Path, writable: &[PathBuf]) -> io::Result<()> {
     let table = fs::read(below(OLD, Path::new("/proc/self/mountinfo")))?;
     for MountLine { id, path, flags } in table.split(|byte| *byte == b'\n').filter_map(parse_mount)
     {
-        if !path.starts_with(NEW) || writable.contains(&path) || is_covered(id, &path) {
+        if !path.starts_with(folder) || writable.contains(&path) || is_covered(id, &path) {
             continue;
         }
         match mount_remount(&path, flags | MountFlags::BIND | MountFlags::RDONLY, "") {

@@ -9,12 +9,16 @@ use super::{
     AccessList,
     mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
     network::files::{cover_devices, of_names, write_fixed},
+    services,
 };
 use crate::program::{
     files,
     files::lookup::Lookup as _,
-    image_parts::{FURTHER_FOLDER, ImageFolders, Volume},
-    rules::mechanism::{AGREED_HOME, REAPER_PATH},
+    image_parts::{FURTHER_FOLDER, ImageFolders},
+    rules::{
+        mechanism::{AGREED_HOME, REAPER_PATH},
+        user::Owner,
+    },
     subnet::Subnet,
 };
 use quorate_system::files::ignore_not_found;
@@ -65,6 +69,7 @@ pub(super) fn enter(
             Some((subnet, _position)) => write_names(subnet).map_err(context("/etc"))?,
             None => add_hosts(&image.hosts).map_err(context("/etc/hosts"))?,
         }
+        image.account.into_iter().try_for_each(add_account).map_err(context("/etc/passwd"))?;
         let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
         for folder in ["/dev", AGREED_HOME] {
             mount_tmpfs(&in_new_root(folder), c"mode=755")?;
@@ -74,7 +79,9 @@ pub(super) fn enter(
         }
         mount_tmpfs(&in_new_root("/dev/shm"), c"mode=1777")?;
         mounts::mount_devices()?;
-        let all = list_mounts(access, &home, &image.volumes)?;
+        let all = list_mounts(access, &home, image)?;
+        services::outermost(&image.mounts)
+            .try_for_each(|(source, target)| mounts::create_mount_point(&source, &target))?;
         all.iter()
             .try_for_each(|mount| mounts::create_mount_point(&mount.source, &mount.target))?;
         for (path, target) in &access.links {
@@ -93,7 +100,8 @@ pub(super) fn enter(
         mounts::mount_proc()?;
         // Otherwise the machine's later mounts would arrive here, and be writable.
         mount_change(NEW, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
-        mounts::make_read_only(&writable)
+        mounts::make_read_only(Path::new(NEW), &writable)?;
+        services::attach(&image.mounts)
     })
 }
 
@@ -110,17 +118,26 @@ fn write_names(subnet: &Subnet) -> io::Result<()> {
     files::set_time(&folder, time)
 }
 
-/// Lets these names lead to the loopback. The file keeps its time, and changes only in the overlay.
+/// Lets these names lead to the loopback.
 fn add_hosts(names: &[String]) -> io::Result<()> {
     if names.is_empty() {
         return Ok(());
     }
-    let path = resolved(Path::new("/etc/hosts"))?;
+    append_line("/etc/hosts", &format!("127.0.0.1 {}", names.join(" ")))
+}
+
+fn add_account(Owner { user, group }: Owner) -> io::Result<()> {
+    ignore_not_found(append_line("/etc/passwd", &format!("user{user}:x:{user}:{group}::/:/bin/sh")))
+}
+
+/// The file keeps its time, and changes only in the overlay.
+fn append_line(path: &str, line: &str) -> io::Result<()> {
+    let path = resolved(Path::new(path))?;
     let found = path.symlink_metadata()?;
     if !found.is_file() {
         return Err(io::Error::other("it is no file in the image"));
     }
-    write!(File::options().append(true).open(&path)?, "\n127.0.0.1 {}\n", names.join(" "))?;
+    write!(File::options().append(true).open(&path)?, "\n{line}\n")?;
     files::set_time(&path, found.modified()?)
 }
 
@@ -164,10 +181,11 @@ fn resolved(path: &Path) -> io::Result<PathBuf> {
     Ok(Path::new(NEW).join(Path::new(NEW).resolve(path)?))
 }
 
-fn list_mounts(access: &AccessList, home: &Path, volumes: &[Volume]) -> io::Result<Vec<Mount>> {
+fn list_mounts(access: &AccessList, home: &Path, image: &ImageFolders) -> io::Result<Vec<Mount>> {
     let seen = in_new_root(AGREED_HOME);
     let own = files::writable(home).into_iter().zip(files::writable(&seen));
-    let volumes = volumes
+    let volumes = image
+        .volumes
         .iter()
         .map(|volume| (files::work(home).join(&volume.name), below(NEW, &volume.target)));
     let writable = own.chain(volumes);
@@ -183,7 +201,9 @@ fn list_mounts(access: &AccessList, home: &Path, volumes: &[Volume]) -> io::Resu
     for (source, target) in read_only.into_iter().filter(|(source, _)| source.exists()) {
         all.push(Mount { source, target, is_writable: false });
     }
-    check_apart(all.iter().map(|mount| mount.target.as_path()).collect())?;
+    let of_service = Vec::from_iter(services::outermost(&image.mounts));
+    let of_service = of_service.iter().map(|(_source, target)| target.as_path());
+    check_apart(all.iter().map(|mount| mount.target.as_path()).chain(of_service).collect())?;
     Ok(all)
 }
 

@@ -5,12 +5,14 @@
 //! | `folders` | tells the files that a program has written from those that were shipped |
 //! | `shipped` | finds shipped files that the new version drops, although they are data |
 //! | `stranded` | finds written files that an image would no longer find |
+//! | `volumes` | finds the volumes whose data no service would get |
 
 mod folders;
 mod shipped;
 mod stranded;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 pub(crate) use stranded::StrandedFiles;
 
@@ -36,7 +38,9 @@ pub struct DroppedFiles {
     pub stranded: DataPaths,
     /// The folders of the further images that it lacks.
     pub of_removed_images: DataPaths,
-    /// The volumes of that image.
+    /// The volumes with files that no service would mount.
+    pub unmounted: DataPaths,
+    /// The volumes of the new version's image.
     pub volumes: BTreeSet<String>,
     /// The written files in the home of the image's user, if the new version's has another home.
     pub in_former_home: DataPaths,
@@ -100,8 +104,6 @@ impl KeptStates {
             return Ok(DroppedFiles::default());
         };
         let files_of = |version: &Digest| self.versions().folder(version).join("files");
-        let image_of =
-            |version: &Digest| self.versions().rules_of(version).and_then(|rules| rules.image);
         let folders = ProgramFolders::list(&root, files_of(&writer), index);
         let mut dropped = DroppedFiles::default();
         // A member that has fetched a state may lack the version that wrote it.
@@ -109,15 +111,28 @@ impl KeptStates {
             (dropped.removed, dropped.shipped) = shipped::dropped_by(&folders, &files_of(new))
                 .map_err(FilesError::at(&files_of(&writer)))?;
         }
-        if let Some(image) = image_of(new) {
-            dropped.stranded = stranded::stranded_by(&folders, image_of(&writer).as_ref(), &image);
-            dropped.volumes = image.volumes;
+        let [old_rules, rules] =
+            [&writer, new].map(|version| self.versions().rules_of(version).unwrap_or_default());
+        let bundle = self.versions().bundle_of(&rules)?;
+        let taken = volumes::taken_over(&root, [&old_rules, &rules], bundle.as_ref());
+        dropped.unmounted = volumes::unmounted(&folders, &old_rules, bundle.as_ref(), &taken);
+        // A deployment may have to replace a version whose bundle is lost.
+        let old_bundle = self.versions().bundle_of(&old_rules).unwrap_or_default();
+        let bundles = [old_bundle.as_ref(), bundle.as_ref()];
+        volumes::add_covered(&folders, bundles, &taken, &mut dropped.unmounted);
+        if let Some(mut image) = rules.image.clone() {
+            image.volumes.extend(volumes::of_program(&taken));
+            dropped.stranded = stranded::stranded_by(&folders, old_rules.image.as_ref(), &image);
+            let service = bundle.as_ref().zip(image.name.as_ref());
+            let service = service.and_then(|(bundle, name)| bundle.service(name));
+            dropped.volumes = service.map_or(image.volumes, volumes::targets_of);
         }
-        let further_of =
-            |version: &Digest| self.versions().rules_of(version).unwrap_or_default().with;
-        let kept = further_of(new);
-        for image in further_of(&writer) {
-            if !image.volumes.is_empty() && kept.iter().all(|other| other.name != image.name) {
+        if bundle.is_some() && old_rules.image.is_some() {
+            dropped.unmounted.0.append(&mut dropped.stranded.0);
+        }
+        for image in old_rules.with.iter().filter(|_image| bundle.is_none()) {
+            if !image.volumes.is_empty() && rules.with.iter().all(|other| other.name != image.name)
+            {
                 let folder = further::folder_of(&image.name);
                 dropped.of_removed_images.add(&folder, &folder);
             }

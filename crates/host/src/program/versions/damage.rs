@@ -9,7 +9,7 @@ use quorate_gateway::ProgramWarning;
 use quorate_types::Digest;
 use std::{fs, io};
 
-const VERSION_DAMAGED: &str = "version-damaged";
+pub(super) const VERSION_DAMAGED: &str = "version-damaged";
 
 impl ProgramVersions {
     /// Reads all of a stored version. Returns whether it was damaged, and is missing now.
@@ -34,7 +34,9 @@ impl ProgramVersions {
 
     /// Makes the next start of a version unpack its roots again.
     pub(in crate::program) fn drop_root(&self, version: &Digest) -> Result<(), FilesError> {
-        for root in self.rules_of(version).unwrap_or_default().root_ids() {
+        let rules = self.rules_of(version).unwrap_or_default();
+        self.drop_damaged_bundle(&rules)?;
+        for root in rules.root_ids() {
             let archive = self.roots().archive(root).path;
             if archive.exists() && shows_damage(root.check(&archive).and(Ok(true))) {
                 self.store.set_aside(&archive, VERSION_DAMAGED)?;

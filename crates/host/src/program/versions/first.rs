@@ -60,6 +60,7 @@ impl ProgramVersions {
                 error @ (FilesError::Root { .. }
                 | FilesError::Image { .. }
                 | FilesError::Script { .. }
+                | FilesError::Bundle { .. }
                 | FilesError::EnvFile { .. }),
             ) => {
                 tracing::warn!(code = error.code(), "{error}")

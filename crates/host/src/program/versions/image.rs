@@ -7,6 +7,9 @@
 //! |---|---|
 //! | this one | derives a start from the image's configuration |
 //! | `further` | does so for an image that runs beside it |
+//! | `service` | lays a service's settings over that configuration |
+//! | `mounts` | places a service's mounts, and writes what they show |
+//! | `shared` | creates, fills, moves and deletes the volumes of services |
 //! | `asked` | finds the volumes that an image and the options ask for |
 //! | `shipped` | checks the files that come with it |
 //! | `words` | splits `--run` into words |
@@ -21,7 +24,10 @@ mod asked;
 pub(crate) mod changes;
 mod filled;
 pub(crate) mod further;
+mod mounts;
 mod outside;
+mod service;
+pub(crate) mod shared;
 pub(super) mod shipped;
 #[cfg(test)]
 mod tests;
@@ -31,10 +37,12 @@ mod words;
 
 pub(crate) use filled::FILLED_FILE;
 pub(crate) use outside::OutsideWrites;
+pub(crate) use service::ServiceStart;
+pub use words::split_command;
 
 use super::{ProgramVersions, root::Layout};
 use crate::program::{
-    FilesError, Image, ImageConfig, ImageRules, Profile, files,
+    Bundle, FilesError, Image, ImageConfig, ImageRules, Profile, files,
     image_parts::{ImageCommand, ImageFolders, Volume},
     rules::user::ImageUser,
 };
@@ -54,13 +62,16 @@ use users::UserFiles;
 pub(crate) struct ImageStart {
     /// Its unpacked files.
     pub(crate) root: PathBuf,
-    pub(crate) port: u16,
+    /// A worker and a job have none.
+    pub(crate) port: Option<u16>,
     pub(crate) user: ImageUser,
     /// The file with its owners, from edition 4 on.
     pub(crate) owners: PathBuf,
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) command: ImageCommand,
     pub(crate) folders: ImageFolders,
+    /// `None` without a bundle.
+    pub(crate) service: Option<ServiceStart>,
     records_volumes: bool,
 }
 
@@ -85,8 +96,12 @@ impl Image {
 
     /// Checks that it could start under a version's complete rules.
     pub fn check(&self, rules: &ImageRules) -> Result<(), FilesError> {
+        self.port(rules).and_then(|_port| self.check_without_port(rules))
+    }
+
+    fn check_without_port(&self, rules: &ImageRules) -> Result<(), FilesError> {
         let check = || {
-            rules.check().and(self.config.port(rules)).and(self.config.stop_signal())?;
+            rules.check().and(self.config.stop_signal())?;
             Volume::place_all(self.files(), rules).map(drop)
         };
         check().map_err(FilesError::Options)
@@ -195,41 +210,61 @@ impl ProgramVersions {
 
 impl ImageStart {
     /// Returns the start of a version whose image is unpacked, or `None` if it has no image.
-    pub(crate) fn of(
+    pub(crate) fn of_program(
         store: &ProgramVersions,
         rules: &Profile,
         line: &str,
+        bundle: Option<&Bundle>,
     ) -> Result<Option<Self>, FilesError> {
-        let records_volumes = rules.behaviour().records_volumes;
-        let hosts = rules.further_names();
-        let Some((unpacked, rules)) = rules.unpacked_root().zip(rules.image.as_ref()) else {
-            return Ok(None);
-        };
-        let config = store.roots().image_config(unpacked.id.hash())?;
-        let root = store.roots().files(unpacked);
+        let Some((id, own)) = rules.root_hash().zip(rules.image.as_ref()) else { return Ok(None) };
+        let service = bundle.zip(own.name.as_ref()).and_then(|(all, name)| all.service(name));
+        let config = store.roots().image_config(id)?.with(service);
         let start = || {
-            let (user, home) = config.user(rules, &root, unpacked.layout)?;
-            Ok(Some(Self {
-                port: config.port(rules)?,
-                variables: config.variables(&home),
-                user,
-                owners: store.roots().owners(unpacked),
-                command: ImageCommand {
-                    words: words_of(line)?,
-                    stop_signal: config.stop_signal()?,
-                },
-                folders: ImageFolders {
-                    working: Path::new("/").join(&config.process.working_dir),
-                    volumes: Volume::place_all(root.as_path(), rules)?,
-                    holds_further: !hosts.is_empty(),
-                    hosts,
-                    host_name: rules.name.clone(),
-                },
-                root: root.clone(),
-                records_volumes,
-            }))
+            let line = if service.is_some() { config.line(None)? } else { line.to_owned() };
+            let start = Self::of(store, rules, &config, &line)?;
+            let start = Self { port: Some(config.port(own)?), ..start };
+            start.with_service(bundle.zip(service))
         };
-        start().map_err(FilesError::Options)
+        start().map(Some).map_err(FilesError::Options)
+    }
+
+    /// Returns the start of the unpacked image that these rules name, without a port.
+    fn of(
+        store: &ProgramVersions,
+        version: &Profile,
+        config: &ImageConfig,
+        line: &str,
+    ) -> Result<Self, String> {
+        let image = version.unpacked_root().zip(version.image.as_ref());
+        let (unpacked, rules) = image.ok_or("an image is named by 64 hex digits")?;
+        let root = store.roots().files(unpacked);
+        let (user, home) = config.user(rules, &root, unpacked.layout)?;
+        Ok(Self {
+            port: None,
+            variables: config.variables(&home),
+            user,
+            owners: store.roots().owners(unpacked),
+            command: ImageCommand { words: words_of(line)?, stop_signal: config.stop_signal()? },
+            folders: ImageFolders {
+                working: Path::new("/").join(&config.process.working_dir),
+                volumes: Volume::place_all(root.as_path(), rules)?,
+                mounts: Vec::new(),
+                account: None,
+                holds_further: version.has_further_folder(),
+                hosts: version.further_names(),
+                host_name: rules.name.clone(),
+            },
+            root,
+            service: None,
+            records_volumes: version.behaviour().records_volumes,
+        })
+    }
+
+    /// Gives its user an account, if the image has none. PostgreSQL's tools need one.
+    pub(crate) fn add_missing_account(&mut self) {
+        let ids = self.user.ids;
+        let has_account = UserFiles::read(&self.root).has_account(ids.user);
+        self.folders.account = (!has_account).then_some(ids);
     }
 
     /// Makes sure that each volume is a folder below the program's folder `home`. The state

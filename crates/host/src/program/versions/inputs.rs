@@ -1,5 +1,5 @@
-//! What a version needs besides its folder: its roots, its variables and its scripts. Versions
-//! share those.
+//! What a version needs besides its folder: its roots, its variables or its bundle, and its
+//! scripts. Versions share those.
 
 use super::{
     ProgramVersions,
@@ -8,7 +8,9 @@ use super::{
         further::{FurtherStart, check_ports},
     },
 };
-use crate::program::{DumpScript, FilesError, Profile, ProgramPlan, RootId};
+use crate::program::{
+    Bundle, DumpScript, FilesError, Profile, ProgramPlan, RootId, store_folder::UNFINISHED_PREFIX,
+};
 use quorate_types::Digest;
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -17,6 +19,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 pub(super) enum Input {
     Root { id: RootId, option: &'static str },
     Variables(Digest),
+    Bundle(Digest),
     Script(Digest),
 }
 
@@ -24,7 +27,7 @@ impl Input {
     fn hash(self) -> Digest {
         match self {
             Self::Root { id, .. } => id.hash(),
-            Self::Variables(hash) | Self::Script(hash) => hash,
+            Self::Variables(hash) | Self::Bundle(hash) | Self::Script(hash) => hash,
         }
     }
 
@@ -33,6 +36,7 @@ impl Input {
         match self {
             Self::Root { option, .. } => option,
             Self::Variables(_) => "--env-file",
+            Self::Bundle(_) => "the Compose file",
             Self::Script(_) => "--dump",
         }
     }
@@ -42,6 +46,9 @@ impl Input {
 pub(in crate::program) struct PreparedInputs {
     pub(in crate::program) image: Option<ImageStart>,
     pub(in crate::program) further: Vec<FurtherStart>,
+    /// How many of those start before the program.
+    pub(in crate::program) earlier: usize,
+    pub(in crate::program) bundle: Option<Bundle>,
     /// The image's variables, and those that override them.
     pub(in crate::program) variables: BTreeMap<String, String>,
 }
@@ -54,16 +61,14 @@ impl ProgramVersions {
     ) -> Result<PreparedInputs, FilesError> {
         let (rules, line) = Profile::split(command).unwrap_or_default();
         rules.unpacked_root().into_iter().try_for_each(|root| self.roots().unpack(root))?;
-        let image = ImageStart::of(self, &rules, line)?;
-        let further = rules.with.iter().map(|further| FurtherStart::of(self, &rules, further));
-        let mut further = further.collect::<Result<Vec<_>, _>>()?;
-        if let Some(image) = &image
+        let bundle = self.bundle_of(&rules)?;
+        let image = ImageStart::of_program(self, &rules, line, bundle.as_ref())?;
+        let start_of = |further| FurtherStart::of(self, &rules, further, bundle.as_ref());
+        let mut further = rules.with.iter().map(start_of).collect::<Result<Vec<_>, _>>()?;
+        if let Some(port) = image.as_ref().and_then(|image| image.port)
             && !rules.has_own_network()
         {
-            check_ports(
-                image.port,
-                further.iter().map(|start| (&*start.name, start.ports.clone())),
-            )?;
+            check_ports(port, further.iter().map(|start| (&*start.name, start.ports.clone())))?;
         }
         let env_file = rules.env_file_hash().map(|hash| self.read_env_file(&hash)).transpose()?;
         let overriding = env_file.map(|file| file.variables).unwrap_or_default();
@@ -73,7 +78,11 @@ impl ProgramVersions {
         let mut variables = image.as_ref().map(|image| image.variables.clone()).unwrap_or_default();
         variables.extend(overriding);
         rules.scripts().try_for_each(|hash| self.read_script(&hash).map(drop))?;
-        Ok(PreparedInputs { image, further, variables })
+        let program = rules.subnet().program;
+        let mut services = bundle.iter().flat_map(|bundle| &bundle.contents().services);
+        let earlier = services.position(|service| Some(&service.name) == program.as_ref());
+        let earlier = earlier.unwrap_or(further.len());
+        Ok(PreparedInputs { image, further, earlier, bundle, variables })
     }
 
     /// Returns all inputs of a stored version.
@@ -83,7 +92,8 @@ impl ProgramVersions {
         let variables = rules.env_file_hash().map(Input::Variables);
         let further = rules.further_ids().map(|(_name, id)| Input::Root { id, option: "--with" });
         let scripts = rules.scripts().map(Input::Script);
-        root.into_iter().chain(variables).chain(further).chain(scripts).collect()
+        let bundle = rules.bundle_hash().map(Input::Bundle);
+        root.into_iter().chain(variables).chain(bundle).chain(further).chain(scripts).collect()
     }
 
     /// Returns the one with this hash.
@@ -95,6 +105,7 @@ impl ProgramVersions {
         match input {
             Input::Root { id, .. } => self.roots().archive(id).path,
             Input::Variables(hash) => self.env_file_path(&hash),
+            Input::Bundle(hash) => self.bundle_path(&hash),
             Input::Script(hash) => self.script_path(&hash),
         }
     }
@@ -107,6 +118,16 @@ impl ProgramVersions {
         };
         let missing = self.inputs_of(version).into_iter().filter(is_missing);
         missing.map(|input| (input.option(), input.hash())).collect()
+    }
+
+    /// Whether a root is stored.
+    pub fn has_root(&self, root: RootId) -> bool {
+        self.roots().archive(root).path.exists()
+    }
+
+    /// Returns a path at which another process may leave inputs. The replica's next start removes it.
+    pub fn handover_folder(&self) -> PathBuf {
+        self.path().join(format!("{UNFINISHED_PREFIX}deploy-{}", std::process::id()))
     }
 
     /// Whether a version is stored with everything that it needs.
@@ -122,6 +143,9 @@ impl ProgramVersions {
         }
         for hash in rules.scripts().filter(|hash| source.has_script(hash)) {
             self.add_script(&source.read_script(&hash)?)?;
+        }
+        if let Some(hash) = rules.bundle_hash().filter(|hash| source.bundle_path(hash).exists()) {
+            self.add_bundle(&hash, &source.bundle_path(&hash))?;
         }
         match rules.env_file_hash() {
             Some(hash) if source.env_file_path(&hash).exists() => {
@@ -153,6 +177,11 @@ impl ProgramVersions {
             for path in plan.further.scripts.iter().filter(|path| path.exists()) {
                 self.add_script(&DumpScript::read(path)?)?;
             }
+        }
+        if let Some((hash, file)) = rules.bundle_hash().zip(plan.further.bundle.as_ref())
+            && file.exists()
+        {
+            self.add_bundle(&hash, file)?;
         }
         match (rules.env_file_hash(), &plan.env_file) {
             (Some(hash), Some(file)) if file.exists() => self.copy_env_file(&hash, file),

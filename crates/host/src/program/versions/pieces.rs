@@ -238,6 +238,7 @@ impl ProgramVersions {
                 })
             }
             Some(Input::Variables(_)) => self.add_env_file(hash, &EnvFile::read(path)?),
+            Some(Input::Bundle(_)) => self.add_bundle(hash, path),
             Some(Input::Script(_)) => {
                 let script = DumpScript::read(path)?;
                 if script.hash() != *hash {

@@ -70,6 +70,7 @@ impl ProgramVersions {
         let has_same_root = rules.root == other_rules.root;
         let user_of = |rules: &Profile| rules.image.as_ref().and_then(|image| image.user.clone());
         let has_same_settings = rules.env_file == other_rules.env_file
+            && rules.bundle == other_rules.bundle
             && rules.with == other_rules.with
             && user_of(&rules) == user_of(&other_rules);
         let has_same_inputs = match parts {

@@ -172,6 +172,15 @@ impl RootArchive {
 }
 
 impl Image {
+    /// The most bytes of its layers.
+    pub const BYTES_MAX: u64 = BYTES_MAX;
+
+    /// Returns the name of this machine's processor in images.
+    #[must_use]
+    pub fn own_architecture() -> &'static str {
+        platform()
+    }
+
     /// Reads `FILE`, or `FILE@sha256:HEX`. That digest is of an index, a manifest or the image.
     pub fn read(name: &Path) -> Result<Self, FilesError> {
         let read = || {

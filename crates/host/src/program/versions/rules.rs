@@ -1,7 +1,7 @@
 //! Decides which rules a deployed version gets.
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
-use crate::program::{FilesError, Mechanism, Profile, ProfileChange};
+use crate::program::{Change, FilesError, Mechanism, Profile, ProfileChange};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 
@@ -73,9 +73,13 @@ impl ProgramVersions {
                     return unpack(found);
                 }
             }
-            let rules = Profile::after(&earlier).apply(&asked).map_err(FilesError::Options);
+            let last = Profile::after(&earlier);
+            let rules = last.clone().apply(&asked).map_err(FilesError::Options);
             let rules = rules.map_err(io::Error::other)?;
             let command = unpack(rules.join(line))?;
+            if asked.mechanisms == Change::Keep {
+                self.check_first_worker(&last, &rules).map_err(io::Error::other)?;
+            }
             // A root that was decided must stay available, whatever it holds.
             if let Some(root) = rules.root_id()
                 && earlier.iter().all(|other| other.root != rules.root)
@@ -105,6 +109,7 @@ pub(super) fn find_missing(
     let known_in = |edition| {
         let mut known = [stored, &[named.clone(), none.clone()]].concat();
         for rules in &mut known {
+            *rules = Profile { bundle: asked.bundle.clone(), ..asked.inheritable(rules.clone()) };
             rules.image = asked.next_image(rules).unwrap_or_default();
             (rules.with, rules.dump) = asked.next_databases(rules, edition).unwrap_or_default();
             if asked.image.is_some() {
@@ -129,6 +134,7 @@ pub(super) fn find_missing(
         all = vary(&all, &known, |rules| &mut rules.root);
         all = vary(&all, &known, |rules| &mut rules.image);
         all = vary(&all, &known, |rules| &mut rules.env_file);
+        all = vary(&all, &known, |rules| &mut rules.bundle);
         all.retain(|rules| rules.check().is_ok());
         all = vary(&all, &known, |rules| &mut rules.with);
         all.retain(|rules| rules.check().is_ok());

@@ -147,6 +147,7 @@ impl ProgramVersions {
         for rules in all {
             named.extend(rules.root_ids().flat_map(|root| root.stored_names()));
             named.extend(rules.env_file_hash());
+            named.extend(rules.bundle_hash());
             named.extend(rules.scripts());
         }
         let inputs = match hashed_entries(&self.roots().path()) {

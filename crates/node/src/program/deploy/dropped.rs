@@ -84,6 +84,7 @@ fn check_data(dropped: &DroppedFiles, discard: &[String]) -> Result<(), Refusal>
     let shipped = dropped.shipped.outside(discard, NAMED_MAX);
     let in_home = dropped.in_former_home.outside(discard, NAMED_MAX);
     let refusal = refusal_of_images(&dropped.of_removed_images.outside(discard, NAMED_MAX))
+        .or_else(|| refusal_of_volumes(&dropped.unmounted.outside(discard, NAMED_MAX)))
         .or_else(|| self::refusal(&stranded, &shipped, &dropped.volumes));
     refusal.or_else(|| refusal_of_home(&in_home, dropped.former_user)).map_or(Ok(()), Err)
 }
@@ -92,6 +93,17 @@ fn refusal_of_images(folders: &[&Path]) -> Option<Refusal> {
     let detail = format!(
         "this version lacks an image, and would delete its data: {}; keep it under its name, or \
          give the data up with {}",
+        list(folders),
+        discard_options(folders)
+    );
+    (!folders.is_empty()).then(|| Refusal::new(409, "deploy-drops-data", detail))
+}
+
+fn refusal_of_volumes(folders: &[&Path]) -> Option<Refusal> {
+    let detail = format!(
+        "no service of this version would find this data: {}; keep each volume under its name, or \
+         at its path in the same service, where no new service has another. Mount nothing over \
+         its folders. Or give the data up with {}",
         list(folders),
         discard_options(folders)
     );

@@ -104,7 +104,11 @@ mod tests {
     use simple_dns::{Name, Question, TYPE};
 
     fn server() -> NameServer {
-        NameServer::new(Subnet { program: Some("web".into()), further: vec!["my_db".into()] })
+        NameServer::new(Subnet {
+            program: Some("web".into()),
+            further: vec!["my_db".into()],
+            ..Subnet::default()
+        })
     }
 
     fn query(name: &str, kind: TYPE) -> Vec<u8> {

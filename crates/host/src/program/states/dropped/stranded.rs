@@ -99,7 +99,7 @@ impl StrandedFiles {
             let shipped = plan.files.as_ref().and_then(|shipped| length(shipped.join(name)));
             shipped != length(files::work(&plan.home).join(name))
         };
-        let has_further = !plan.rules().with.is_empty();
+        let has_further = plan.rules().has_further_folder();
         let is_covered = |folder: &Path| {
             is_in_volume(image, folder) || has_further && folder == Path::new(FURTHER_FOLDER)
         };

@@ -66,7 +66,7 @@ mod tests {
 
     fn network() -> OwnNetwork {
         let program = TracedProgram {
-            subnet: Some(Subnet { program: None, further: vec!["db".into()] }),
+            subnet: Some(Subnet { further: vec!["db".into()], ..Subnet::default() }),
             expected_ports: vec![80],
             other_ports: [(5432, "db".to_owned())].into(),
             ..TracedProgram::default()

@@ -5,10 +5,11 @@
 //! attributes that a fetched state would lack.
 
 use super::{
-    ImageStart, ProgramVersions, changes::is_opaque, filled, further, volumes::create_folder,
+    ImageStart, ProgramVersions, changes::is_opaque, filled, further, shared,
+    volumes::create_folder,
 };
 use crate::program::{
-    FilesError, Profile,
+    FilesError, Profile, Service,
     files::{self, Holes, copy_entry_with},
     image_parts::Volume,
 };
@@ -43,7 +44,10 @@ impl ProgramVersions {
         if !self.derive(next)? || self.set_damaged_version_aside(next)? {
             return Ok(true);
         }
-        Ok(Profile::split(&self.read_line(next)?).is_err())
+        let line = self.read_line(next)?;
+        let Ok((rules, _line)) = Profile::split(&line) else { return Ok(true) };
+        self.drop_damaged_bundle(&rules)?;
+        Ok(rules.bundle_hash().is_some_and(|hash| !self.bundle_path(&hash).exists()))
     }
 
     /// Whether a version is stored, and shows that none before it has adopted files.
@@ -75,13 +79,30 @@ impl ProgramVersions {
             return Ok(Vec::new());
         }
         let inputs = self.prepare_inputs(&self.read_line(running)?)?;
+        let bundle = self.bundle_of(&next)?;
+        let heir = next.subnet().program;
+        let moves = bundle
+            .iter()
+            .flat_map(|it| shared::find_moves(&files::work(home), it, heir.as_deref()));
+        let taking_over = Vec::from_iter(moves.map(|it| it.to));
+        let named = Profile::of(&self.read_line(running)?).subnet().program;
+        let program = named.or(heir).unwrap_or_default();
         let own = inputs.image.map(|image| (String::new(), image));
         let further = inputs.further.into_iter().map(|start| (start.name, start.image));
         let time = UNIX_EPOCH + Duration::from_millis(time.0);
         let mut adopted = Vec::new();
         for (name, image) in own.into_iter().chain(further) {
             let adoption = Adoption::new(home, &name, &image, time);
-            let paths = adoption.run(&volumes_of(&next, &name)).map_err(FilesError::at(home))?;
+            let paths = match &bundle {
+                Some(bundle) => {
+                    let service = bundle.service(if name.is_empty() { &program } else { &name });
+                    further::create_parent(home, Some(time))?;
+                    service
+                        .map_or(Ok(Vec::new()), |service| adoption.run_for(service, &taking_over))
+                }
+                None => adoption.run(&volumes_of(&next, &name)),
+            };
+            let paths = paths.map_err(FilesError::at(home))?;
             adopted
                 .extend(paths.into_iter().map(|path| AdoptedFolder { image: name.clone(), path }));
         }
@@ -123,7 +144,7 @@ impl<'a> Adoption<'a> {
         let mut adopted = Vec::new();
         for (path, name) in volumes.iter().zip(&names) {
             let is_inner = names.iter().any(|other| other != name && name.starts_with(other));
-            if is_inner || old.iter().any(|old| name.starts_with(old)) {
+            if is_inner || self.was_mounted(name) {
                 continue;
             }
             // The old image may have a file there.
@@ -135,6 +156,42 @@ impl<'a> Adoption<'a> {
             }
         }
         Ok(adopted)
+    }
+
+    /// Like [`Self::run`], for the volumes of the next version's service that no version has had.
+    /// Those that are `taking_over` another must stay missing until its start.
+    fn run_for(&self, service: &Service, taking_over: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
+        let mut adopted = Vec::new();
+        // An inner volume takes its files before the one around it.
+        for (path, mount) in service.mounts.iter().rev() {
+            let Some(folder) = mount.volume().map(shared::folder_of) else { continue };
+            let Ok(Volume { name, target, .. }) = Volume::place(self.image.root.as_path(), path)
+            else {
+                continue;
+            };
+            if taking_over.contains(&folder) || self.was_mounted(&name) || self.was_mounted(&target)
+            {
+                continue;
+            }
+            let mut entries = self.list(&target)?;
+            entries.retain(|(name, _entry)| {
+                adopted.iter().all(|inner| !target.join(name).starts_with(inner))
+            });
+            if entries.iter().any(|(_name, entry)| entry.is_written() && !entry.about.is_dir())
+                && create_folder(&self.work, &folder, Some(self.time))? == Some(true)
+            {
+                self.copy(&entries, &self.work.join(folder))?;
+                adopted.push(target);
+            }
+        }
+        Ok(adopted)
+    }
+
+    /// Whether the image that has stopped had a volume or another mount at a path, or around it.
+    fn was_mounted(&self, path: &Path) -> bool {
+        let own = self.image.folders.volumes.iter().map(|volume| &volume.name);
+        let mounts = self.image.service.iter().flat_map(|service| &service.mounts);
+        own.chain(mounts.map(|placed| &placed.target)).any(|old| path.starts_with(old))
     }
 
     /// Returns `false` if the program has written nothing there, or the state has other files.
@@ -171,7 +228,8 @@ impl<'a> Adoption<'a> {
         while let Some((path, entry)) = pending.pop() {
             for name in entry.names()? {
                 let path = path.join(&name);
-                let is_volume = volumes.iter().any(|volume| volume.target == target.join(&path));
+                let is_volume = volumes.iter().any(|volume| volume.target == target.join(&path))
+                    || self.image.service.is_some() && self.was_mounted(&target.join(&path));
                 let inner = entry.find(&name)?.filter(|inner| !is_volume && !inner.is_local());
                 pending.extend(inner.map(|inner| (path, inner)));
             }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! HOME/work/quorate/NAME/        what the image sees as its `work`, with its volumes
+//! HOME/work/quorate/.volumes/    the volumes of a bundle's services
 //! HOME/work/quorate/.images      marks that folder as the replica's
 //! HOME/with/NAME/                its private folder, whose `work` is a link to the first
 //! ```
@@ -9,14 +10,19 @@
 //! No image sees another's folder. An earlier version or a script may still have made one a link,
 //! so each is checked before it is mounted.
 
-use super::{ImageStart, volumes::create_folder, words};
+use super::{
+    ImageStart,
+    shared::VOLUMES_FOLDER,
+    volumes::{create_folder, is_real_folder},
+    words,
+};
 use crate::program::{
-    FilesError, FurtherImage, Image, ImageConfig, Profile, RootId, files,
+    Bundle, FilesError, FurtherImage, Image, ImageConfig, Mechanism, Mount, Profile, RootId, files,
     image_parts::FURTHER_FOLDER, parse_digest, versions::ProgramVersions,
 };
 use quorate_types::Digest;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{PermissionsExt as _, symlink},
@@ -33,7 +39,7 @@ pub(crate) struct FurtherStart {
     /// What it would have as a version of its own.
     pub(crate) command: String,
     pub(crate) image: ImageStart,
-    /// The TCP ports on which it is expected to listen.
+    /// The TCP ports on which it is expected to listen. A worker and a job have none.
     pub(crate) ports: Vec<u16>,
 }
 
@@ -43,27 +49,72 @@ impl FurtherStart {
         store: &ProgramVersions,
         version: &Profile,
         further: &FurtherImage,
+        bundle: Option<&Bundle>,
     ) -> Result<Self, FilesError> {
         let name = further.name.clone();
-        let id = parse_digest(&further.id).unwrap_or(Digest::ZERO);
-        let archive = store.roots().archive(RootId::Image(id)).path;
-        let missing = || FilesError::Image {
-            path: archive.clone(),
-            reason: format!("it is missing; pass it with --with {name}=FILE"),
-        };
-        if !archive.exists() {
-            return Err(missing());
+        let service = bundle.and_then(|bundle| bundle.service(&name));
+        let config = store.config_of(further)?.with(service);
+        let is_job = service.is_some_and(|service| service.job);
+        let ports = if is_job { Vec::new() } else { further.expected_ports(&config) };
+        let port = ports.first().copied();
+        if port.is_none() && !version.has_own_network() {
+            return Err(no_port(&name));
         }
-        let config = store.roots().image_config(id)?;
-        let ports = further.expected_ports(&config);
-        let rules =
-            version.of_further(further, Some(*ports.first().ok_or_else(|| no_port(&name))?));
+        let rules = version.of_further(further, port);
         rules.unpacked_root().into_iter().try_for_each(|root| store.roots().unpack(root))?;
         let line = config.line(further.run.clone()).map_err(|_reason| no_command(&name))?;
-        let mut image = ImageStart::of(store, &rules, &line)?.ok_or_else(missing)?;
-        image.folders.hosts = version.further_names();
-        image.folders.host_name = Some(name.clone());
+        let start = || {
+            let mut image = ImageStart { port, ..ImageStart::of(store, &rules, &config, &line)? };
+            image.folders.hosts = version.further_names();
+            image.folders.host_name = Some(name.clone());
+            image.with_service(bundle.zip(service))
+        };
+        let image = start().map_err(FilesError::Options)?;
+        // A service's command may hold a password, and errors quote this line.
+        let line = if service.is_some() { Bundle::line_of(&name) } else { line };
         Ok(Self { command: rules.join(&line), image, ports, name })
+    }
+}
+
+impl ProgramVersions {
+    fn config_of(&self, further: &FurtherImage) -> Result<ImageConfig, FilesError> {
+        let id = parse_digest(&further.id).unwrap_or(Digest::ZERO);
+        let path = self.roots().archive(RootId::Image(id)).path;
+        if !path.exists() {
+            let reason = format!("it is missing; pass it with --with {}=FILE", further.name);
+            return Err(FilesError::Image { path, reason });
+        }
+        self.roots().image_config(id)
+    }
+
+    fn has_worker(&self, rules: &Profile) -> Result<bool, FilesError> {
+        let bundle = self.bundle_of(rules)?;
+        for further in &rules.with {
+            if further.is_worker(&self.config_of(further)?, bundle.as_ref()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Refuses a version that adds a worker, and inherits mechanisms that lack `timers`.
+    pub(in crate::program::versions) fn check_first_worker(
+        &self,
+        last: &Profile,
+        next: &Profile,
+    ) -> Result<(), FilesError> {
+        if next.has(Mechanism::Timers)
+            || !self.has_worker(next)?
+            || self.has_worker(last).unwrap_or(true)
+        {
+            return Ok(());
+        }
+        let names = Vec::from_iter(next.mechanisms.iter().map(|mechanism| mechanism.name()));
+        Err(FilesError::Options(format!(
+            "this version adds a worker, which acts outside of requests, so instances would \
+             differ; deploy it with --agree {},timers",
+            names.join(",")
+        )))
     }
 }
 
@@ -75,20 +126,33 @@ impl FurtherImage {
     }
 
     fn expected_ports(&self, config: &ImageConfig) -> Vec<u16> {
+        if self.worker {
+            return Vec::new();
+        }
         self.ports.clone().map_or_else(|| config.exposed_ports(), Vec::from_iter)
     }
 
-    /// Checks that its image could start.
-    pub fn check_start(&self, image: &Image) -> Result<(), FilesError> {
-        let port = self.expected_ports(&image.config).first().copied();
+    /// Whether it keeps running without a port, given its image's configuration.
+    #[must_use]
+    pub fn is_worker(&self, config: &ImageConfig, bundle: Option<&Bundle>) -> bool {
+        let service = bundle.and_then(|bundle| bundle.service(&self.name));
+        service.is_none_or(|service| !service.job)
+            && self.expected_ports(&config.clone().with(service)).is_empty()
+    }
+
+    /// Checks that its image could start in a version without a bundle.
+    pub fn check_start(&self, image: &Image, version: &Profile) -> Result<(), FilesError> {
         image.config.line(self.run.clone()).map_err(|_reason| no_command(&self.name))?;
-        image.check(&self.rules(Some(port.ok_or_else(|| no_port(&self.name))?)))
+        if self.is_worker(&image.config, None) && !version.has_own_network() {
+            return Err(no_port(&self.name));
+        }
+        image.check_without_port(&self.rules(None))
     }
 }
 
 fn no_port(name: &str) -> FilesError {
     FilesError::Options(format!(
-        "the image {name:?} exposes no TCP port; name one with --service-port {name}=PORT"
+        "the image {name:?} exposes no TCP port, and a worker needs --edition 5"
     ))
 }
 
@@ -133,32 +197,73 @@ fn is_marked(folder: &Path) -> bool {
         && folder.join(MARK).symlink_metadata().is_ok_and(|found| found.is_file())
 }
 
-/// Deletes the states of all images but these. Whatever changes gets `time`.
+/// The entries of the folder of all further images that a version uses.
+#[derive(Debug, Default)]
+pub(crate) struct UsedFolders {
+    images: Vec<String>,
+    /// `None` without a bundle.
+    volumes: Option<BTreeSet<String>>,
+}
+
+impl UsedFolders {
+    pub(crate) fn of(rules: &Profile, bundle: Option<&Bundle>) -> Self {
+        let volumes = bundle.map(|all| all.volumes().into_iter().map(str::to_owned).collect());
+        Self { images: rules.further_names(), volumes }
+    }
+
+    /// Like [`Self::of`], with the folders that the version's start may take over.
+    pub(crate) fn before_start(rules: &Profile, bundle: Option<&Bundle>) -> Self {
+        let mut used = Self::of(rules, bundle);
+        for service in bundle.iter().flat_map(|bundle| &bundle.contents().services) {
+            used.images.push(service.name.clone());
+            let unnamed =
+                service.mounts.keys().map(|path| Mount::name_of_path(&service.name, path));
+            used.volumes.get_or_insert_default().extend(unnamed);
+        }
+        used
+    }
+}
+
+/// Deletes the states of all other images, and all other volumes. Whatever changes gets `time`.
 pub(crate) fn remove_others(
     home: &Path,
-    names: &[String],
+    UsedFolders { images, volumes }: &UsedFolders,
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
     let folder = files::work(home).join(FURTHER_FOLDER);
     if !is_marked(&folder) {
         return Ok(());
     }
-    files::restore_permissions(&folder, 0o700);
     let remove = |path: &Path| {
         fs::remove_file(path).or_else(|_| files::remove_written(path))?;
         time.zip(path.parent()).map_or(Ok(()), |(time, parent)| files::set_time(parent, time))
     };
-    let remove_all = || {
-        if names.is_empty() {
-            return remove(&folder);
-        }
-        for entry in fs::read_dir(&folder)? {
-            let name = entry?.file_name();
-            if name != MARK && names.iter().all(|kept| name != kept.as_str()) {
-                remove(&folder.join(name))?;
+    let keep_only = |folder: &Path, is_kept: &dyn Fn(&str) -> bool| {
+        files::restore_permissions(folder, 0o700);
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            if !entry.file_name().to_str().is_some_and(is_kept) {
+                remove(&entry.path())?;
             }
         }
-        Ok(())
+        io::Result::Ok(())
+    };
+    let remove_all = || {
+        if images.is_empty() && volumes.is_none() {
+            files::restore_permissions(&folder, 0o700);
+            return remove(&folder);
+        }
+        keep_only(&folder, &|name| {
+            name == MARK
+                || name == VOLUMES_FOLDER && volumes.is_some()
+                || images.iter().any(|image| image == name)
+        })?;
+        match volumes {
+            Some(volumes) if is_real_folder(&folder, Path::new(VOLUMES_FOLDER)) => {
+                keep_only(&folder.join(VOLUMES_FOLDER), &|name| volumes.contains(name))
+            }
+            _ => Ok(()),
+        }
     };
     remove_all().map_err(FilesError::at(&folder))
 }
@@ -234,13 +339,13 @@ mod tests {
             files::remove_written(&home.path().join(path)).unwrap();
             symlink(outside.path(), home.path().join(path)).unwrap();
             assert!(create_folders(home.path(), "db", None).is_err(), "{path}");
-            remove_others(home.path(), &[], None).unwrap();
+            remove_others(home.path(), &UsedFolders::default(), None).unwrap();
             assert_eq!(outside.path().read_dir().unwrap().count(), 1);
         }
         let home = home();
         fs::create_dir(home.path().join("work/quorate")).unwrap();
         assert_eq!(create_folders(home.path(), "db", None), Err(folder_is_taken()));
-        remove_others(home.path(), &[], None).unwrap();
+        remove_others(home.path(), &UsedFolders::default(), None).unwrap();
         assert!(home.path().join("work/quorate").exists());
     }
 
@@ -251,10 +356,11 @@ mod tests {
             create_folders(home.path(), name, None).unwrap();
             fs::write(home.path().join("with").join(name).join("work/rows"), name).unwrap();
         }
-        remove_others(home.path(), &["db".to_owned()], None).unwrap();
+        let used = UsedFolders { images: vec!["db".to_owned()], volumes: None };
+        remove_others(home.path(), &used, None).unwrap();
         let left = files::list_files(&files::work(home.path())).unwrap();
         assert!(left.len() == 2 && left.contains(&"quorate/db/rows".into()), "{left:?}");
-        remove_others(home.path(), &[], None).unwrap();
+        remove_others(home.path(), &UsedFolders::default(), None).unwrap();
         assert!(!home.path().join("work/quorate").exists());
     }
 }

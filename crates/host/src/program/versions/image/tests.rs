@@ -41,10 +41,11 @@ fn a_start_follows_the_configuration() {
     assert_eq!(image.line(Some("a 'b c'")).unwrap(), r#"["/start","a","b c"]"#);
     let rules = preamble(&image, asked(&image, None, &["/Logs//"]).unwrap());
     assert_eq!(Profile::of_names(&rules.names()).as_ref(), Ok(&rules));
-    let start =
-        ImageStart::of(&built.store(), &rules, &image.line(None).unwrap()).unwrap().unwrap();
+    let start = ImageStart::of_program(&built.store(), &rules, &image.line(None).unwrap(), None)
+        .unwrap()
+        .unwrap();
     assert_eq!(start.command.words, ["/start", "serve", "{port}"]);
-    assert_eq!((start.port, start.command.stop_signal), (80, libc::SIGQUIT));
+    assert_eq!((start.port, start.command.stop_signal), (Some(80), libc::SIGQUIT));
     assert_eq!(json!(start.variables), json!({ "A": "b=c", "HOME": "/home/app" }));
     let volumes = [["Logs", "Logs"], ["data", "srv/shop/data"]]
         .map(|[name, target]| json!({ "name": name, "target": target }));
@@ -194,7 +195,7 @@ fn check_filling(edition: u8) {
     let fill = |volumes: &[&str], is_deployed| {
         let rules =
             Profile { edition, ..preamble(&image, asked(&image, Some(80), volumes).unwrap()) };
-        ImageStart::of(&built.store(), &rules, r#"["a"]"#)?.unwrap().fill_volumes(
+        ImageStart::of_program(&built.store(), &rules, r#"["a"]"#, None)?.unwrap().fill_volumes(
             home,
             None,
             is_deployed,

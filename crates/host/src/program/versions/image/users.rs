@@ -71,6 +71,10 @@ impl UserFiles {
         home.filter(|home| !home.is_empty()).unwrap_or_else(|| "/".to_owned())
     }
 
+    pub(super) fn has_account(&self, id: u32) -> bool {
+        self.account(&id.to_string()).is_some()
+    }
+
     fn account(&self, user: &str) -> Option<Account> {
         rows(&self.users).into_iter().find_map(|row| match &row[..] {
             [name, _, id, group, ..] if name == user || id == user => {

@@ -135,7 +135,7 @@ impl Volume {
     }
 
     /// Copies a folder of the image into the existing folder `name`, with its modes and times.
-    fn copy_missing(&self, from: &Path, work: &Path, name: &Path) -> io::Result<()> {
+    pub(super) fn copy_missing(&self, from: &Path, work: &Path, name: &Path) -> io::Result<()> {
         for entry in fs::read_dir(from)? {
             let entry = entry?;
             let name = name.join(entry.file_name());
@@ -188,4 +188,14 @@ pub(super) fn create_folder(
         }
     }
     Ok(Some(is_new))
+}
+
+/// Whether a path below `top` is a folder, and has no link in it.
+pub(super) fn is_real_folder(top: &Path, path: &Path) -> bool {
+    // No link is followed, because the outermost folder is tested first.
+    let mut folder = top.to_owned();
+    path.iter().all(|name| {
+        folder.push(name);
+        folder.symlink_metadata().is_ok_and(|found| found.is_dir())
+    })
 }

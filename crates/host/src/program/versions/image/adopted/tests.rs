@@ -38,7 +38,8 @@ impl Stopped {
             image: Some(ImageRules { volumes, ..ImageRules::default() }),
             ..Profile::NEWEST.with(Mechanism::DEFAULT.into(), Vec::new())
         };
-        let start = ImageStart::of(&built.store(), &rules, r#"["serve"]"#).unwrap().unwrap();
+        let start =
+            ImageStart::of_program(&built.store(), &rules, r#"["serve"]"#, None).unwrap().unwrap();
         let home = tempfile::tempdir().unwrap();
         files::recreate(home.path(), None, None).unwrap();
         start.fill_volumes(home.path(), None, false).unwrap();

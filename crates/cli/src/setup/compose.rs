@@ -1,0 +1,216 @@
+//! The Compose files that describe a program, and the options that they set.
+//!
+//! A key of `x-quorate` becomes an argument for the command's own parser, so each option of a
+//! program is a key too.
+
+use super::{AnswerArguments, OutboxArguments, ProgramArguments};
+use crate::{Console, Failure};
+use clap::{Arg, ArgMatches, Args as _, parser::ValueSource};
+use indicatif::ProgressBar;
+use quorate_compose::{Application, Caller, Error};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+/// The options that the services' own keys replace. Some name paths of this machine.
+pub(crate) const OF_SERVICES: [&str; 9] =
+    ["image", "with", "with_run", "volume", "service_port", "user", "run", "files", "root"];
+
+/// These name paths too, but the command line may have them beside a Compose file.
+const OF_MACHINE: [&str; 2] = ["env_file", "dump"];
+
+#[derive(clap::Args)]
+pub(crate) struct ComposeArguments {
+    /// Compose files, of which later ones override earlier ones, or one file of `quorate pack`.
+    /// --env-file then replaces their .env
+    #[arg(value_name = "FILE", group = "program", conflicts_with_all = OF_SERVICES)]
+    #[arg(conflicts_with = "service")]
+    pub(crate) compose: Vec<PathBuf>,
+}
+
+/// A command that takes Compose files.
+pub(crate) trait TakesCompose {
+    /// Removes the files from its arguments, and the `--env-file` that goes with them.
+    fn take_files(&mut self) -> Result<ComposeFiles, Failure>;
+
+    /// Gives it what they describe.
+    fn adopt(&mut self, application: Application) -> Result<(), Failure>;
+}
+
+/// What a command line names.
+#[derive(Default)]
+pub(crate) struct ComposeFiles {
+    pub(crate) files: Vec<PathBuf>,
+    pub(crate) env_file: Option<PathBuf>,
+}
+
+impl ComposeFiles {
+    /// Takes `env_file`, if there are files.
+    pub(crate) fn new(files: Vec<PathBuf>, env_file: &mut Option<PathBuf>) -> Self {
+        Self { env_file: env_file.take_if(|_path| !files.is_empty()), files }
+    }
+
+    /// Returns `None` without files.
+    pub(crate) fn read(&self, console: &Console) -> Result<Option<Application>, Failure> {
+        let Some((first, later)) = self.files.split_first() else { return Ok(None) };
+        let read = Application::read(first, later, self.env_file.as_deref(), &Terminal(console));
+        read.map(Some).map_err(refusal)
+    }
+}
+
+pub(crate) fn refusal(error: Error) -> Failure {
+    match error {
+        Error::Problems(_) => Failure::usage(error.code(), error),
+        Error::Image { .. } | Error::Packed { .. } => Failure::failed(error.code(), error),
+    }
+}
+
+/// Whether a name is that of a Compose file or of a packed one.
+pub(crate) fn has_compose_name(path: &Path) -> bool {
+    let ending = path.extension().unwrap_or_default().to_ascii_lowercase();
+    ["yaml", "yml", "version"].iter().any(|known| ending == *known)
+}
+
+struct Terminal<'a>(&'a Console);
+
+impl Caller for Terminal<'_> {
+    fn shell(&self) -> BTreeMap<String, String> {
+        let texts = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+            name.into_string().ok().zip(value.into_string().ok())
+        };
+        std::env::vars_os().filter_map(texts).collect()
+    }
+
+    fn check_option(&self, name: &str, values: &[String]) -> Result<(), String> {
+        check_option(name, values)
+    }
+
+    fn note(&self, text: &str) {
+        if self.0.is_json() {
+            self.0.warning("compose", text);
+        } else {
+            self.0.note(format_args!("note: {text}"));
+        }
+    }
+
+    fn progress_bar(&self, bytes: u64) -> ProgressBar {
+        self.0.progress_bar(bytes, "{wide_bar} {bytes}/{total_bytes}, {eta} left")
+    }
+}
+
+/// Returns a parser for all options of a program.
+fn parser() -> clap::Command {
+    let command = clap::Command::new("x-quorate").no_binary_name(true).disable_help_flag(true);
+    let command = ProgramArguments::augment_args(command.arg(Arg::new("service").hide(true)));
+    OutboxArguments::augment_args(AnswerArguments::augment_args(command))
+}
+
+fn is_key(option: &&Arg) -> bool {
+    let id = option.get_id().as_str();
+    option.get_long().is_some() && !OF_SERVICES.contains(&id) && !OF_MACHINE.contains(&id)
+}
+
+fn check_option(name: &str, values: &[String]) -> Result<(), String> {
+    let parser = parser();
+    let keys = || parser.get_arguments().filter(is_key);
+    let Some(option) = keys().find(|option| option.get_long() == Some(name)) else {
+        let names = Vec::from_iter(keys().filter_map(Arg::get_long)).join(", ");
+        return Err(format!("the keys at the top are serve, {names}"));
+    };
+    let names_file = |kind: &String| kind.contains('=');
+    if name == "destination" && values.iter().skip(2).step_by(3).any(names_file) {
+        return Err("`policy=` names a file of this machine, so pass it as --destination".into());
+    }
+    let words = ["a service".to_owned()].into_iter().chain(words_of(option, values)?);
+    let parsed = parser.clone().try_get_matches_from(words);
+    parsed.map(drop).map_err(|error| {
+        let text = error.to_string();
+        let cause = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+        Vec::from_iter(cause.split_whitespace()).join(" ").replace(char::is_control, "?")
+    })
+}
+
+/// Returns the arguments that give an option these values.
+fn words_of(option: &Arg, values: &[String]) -> Result<Vec<String>, String> {
+    let name = format!("--{}", option.get_long().unwrap_or_default());
+    if !option.get_action().takes_values() {
+        return match &*values.concat().to_ascii_lowercase() {
+            "true" => Ok(vec![name]),
+            "false" => Ok(Vec::new()),
+            _ => Err("expected true or false".to_owned()),
+        };
+    }
+    match option.get_num_args().map_or(1, |range| range.min_values()) {
+        1 => Ok(values.iter().map(|value| format!("{name}={value}")).collect()),
+        count if values.len().is_multiple_of(count) => Ok(values
+            .chunks(count)
+            .flat_map(|words| [&name].into_iter().chain(words))
+            .cloned()
+            .collect()),
+        count => Err(format!("expected lists of {count} values")),
+    }
+}
+
+/// Returns the arguments for an application's options that a command takes, unless its command line
+/// has them. Also returns the names of those that it does not take.
+pub(crate) fn further_arguments<'a>(
+    application: &'a Application,
+    mut command: &clap::Command,
+    mut given: &ArgMatches,
+) -> (Vec<String>, Vec<&'a str>) {
+    while let Some((name, inner)) = given.subcommand() {
+        command = command.find_subcommand(name).unwrap_or(command);
+        given = inner;
+    }
+    let mut words = Vec::new();
+    let mut unknown = Vec::new();
+    for (name, values) in &application.options {
+        match command.get_arguments().find(|option| option.get_long() == Some(name)) {
+            Some(it)
+                if given.value_source(it.get_id().as_str()) == Some(ValueSource::CommandLine) => {}
+            Some(option) => words.extend(words_of(option, values).unwrap_or_default()),
+            None => unknown.push(name.as_str()),
+        }
+    }
+    (words, unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A packed file may set each of these at another organisation, so none may name a path.
+    #[test]
+    fn only_these_options_are_keys() {
+        let parser = parser();
+        let keys = Vec::from_iter(parser.get_arguments().filter(is_key).filter_map(Arg::get_long));
+        let expected = "checkpoint-entries dump-entries ready-output start-wait-ms start-time \
+            call-timeout read-route agree edition own-port replace-text replace-json \
+            canonical-json volatile-field request-field response-field outbox destination";
+        assert_eq!(keys.join(" "), expected);
+    }
+
+    #[test]
+    fn no_value_of_a_key_becomes_another_option() {
+        let check = |name, values: &str| {
+            check_option(name, &Vec::from_iter(values.split(' ').map(str::to_owned)))
+        };
+        assert_eq!(check("ready-output", "--unchecked"), Ok(()));
+        assert_eq!(check("replace-text", "/a (b) --c /d (e) f"), Ok(()));
+        assert_eq!(check("agree", "trace namespaces"), Ok(()));
+        for (name, values, refusal) in [
+            ("discard", "/", "the keys at the top are serve, checkpoint-entries"),
+            ("env-file", "/etc/shadow", "the keys at the top"),
+            ("destination", "a http://a policy=/etc/shadow", "names a file"),
+            ("destination", "--outbox --canonical-json --x", "required"),
+            ("replace-json", "/a /b", "lists of 3"),
+            ("start-time", "soon", "invalid value 'soon'"),
+            ("start-time", "1 2", "multiple times"),
+            ("outbox", "maybe", "true or false"),
+        ] {
+            let found = check(name, values).unwrap_err();
+            assert!(found.contains(refusal), "{found}");
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Decides what each of the services' volumes, mounts, configs and secrets becomes.
+
+use crate::{
+    item::Item,
+    keys::{OWN, is_listed},
+    sources::{Content, MountedFiles, ProjectFolder, shown},
+    variables::Variables,
+};
+use quorate_host::program::{FileTree, ImageRules, Mount, ProfileChange, Service};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+/// A writable folder that is mounted there holds settings.
+const SETTINGS: &str = "/etc /etc/* /usr/local/etc /usr/local/etc/* /docker-entrypoint*";
+
+/// These paths of a machine lead to its devices, its kernel and its servers.
+const OF_MACHINE: &str = "/ /dev /dev/* /proc /proc/* /sys /sys/* /run /run/* /var/run /var/run/*";
+
+const TIME_ZONE: &str = "/etc/localtime /etc/timezone";
+
+/// What a service asks for at one path.
+enum Asked {
+    Ready(Mount),
+    Path { path: PathBuf, writable: bool },
+    Text(String),
+}
+
+/// One service's mounts, by their targets.
+pub(crate) struct AskedMounts<'a> {
+    all: BTreeMap<String, (Item<'a>, Asked)>,
+    /// The paths of `x-quorate.volume`.
+    own_volumes: BTreeSet<String>,
+    /// Whether it has `volume: none`.
+    pub(crate) needs_no_volume: bool,
+}
+
+impl<'a> AskedMounts<'a> {
+    pub(crate) fn read(
+        name: &str,
+        [top, service]: [&Item<'a>; 2],
+        folder: &ProjectFolder,
+        variables: &mut Variables,
+    ) -> Self {
+        let mut mounts =
+            Self { all: BTreeMap::new(), own_volumes: BTreeSet::new(), needs_no_volume: false };
+        for item in service.items_of("volumes") {
+            if let Some(target) = item.required("target").and_then(|path| plain(&item, path))
+                && let Some(asked) = read_mount(name, &target, [top, &item], folder)
+            {
+                mounts.add(item, target, asked);
+            }
+        }
+        for item in service.items_of("tmpfs") {
+            let path = item.text().and_then(|text| text.split(':').next());
+            if let Some(target) = path.and_then(|path| plain(&item, path)) {
+                mounts.add(item, target, Asked::Ready(Mount::Temporary));
+            }
+        }
+        for (kind, default_folder) in [("configs", "/"), ("secrets", "/run/secrets")] {
+            for item in service.items_of(kind) {
+                item.check_keys("source target uid gid mode");
+                let Some(source) = item.required("source") else { continue };
+                let path = Path::new(default_folder).join(item.text_of("target").unwrap_or(source));
+                if let Some(declared) = declaration(top, kind, source, &item)
+                    && let Some(asked) = read_declared_file(&declared, folder, variables)
+                    && let Some(target) = plain(&item, &path.to_string_lossy())
+                {
+                    mounts.add(item, target, asked);
+                }
+            }
+        }
+        if let Some(item) = service.get(OWN).and_then(|own| own.get("volume")) {
+            for path in item.texts() {
+                if path.eq_ignore_ascii_case(ProfileChange::NONE) {
+                    mounts.needs_no_volume = true;
+                } else {
+                    mounts.own_volumes.extend(plain(&item, &path));
+                }
+            }
+        }
+        mounts
+    }
+
+    fn add(&mut self, item: Item<'a>, target: String, asked: Asked) {
+        if item.accept(Mount::Temporary.check(&target)).is_some()
+            && let Some((other, _asked)) = self.all.insert(target.clone(), (item, asked))
+        {
+            other.refuse(format!("{target:?} is the target of two mounts; remove one"));
+        }
+    }
+
+    /// Returns the machine's paths that it mounts, and whether each is writable.
+    fn paths(&self) -> impl Iterator<Item = (&PathBuf, bool)> {
+        self.all.values().filter_map(|(_item, asked)| match asked {
+            Asked::Path { path, writable } => Some((path, *writable)),
+            _ => None,
+        })
+    }
+}
+
+/// Returns a target in its plain form, unless the sandbox has its own there.
+fn plain(item: &Item<'_>, path: &str) -> Option<String> {
+    let target = ImageRules::plain_volume(path).or(Err("expected an absolute path in the image"));
+    item.accept(target).filter(|target| target != "/dev/shm")
+}
+
+fn declaration<'a>(top: &Item<'a>, kind: &str, name: &str, user: &Item<'_>) -> Option<Item<'a>> {
+    let found = top.get(kind).and_then(|all| all.child_of(name));
+    let found =
+        user.accept(found.ok_or(format!("{name:?} is not declared in `{kind}` at the top")))?;
+    let reason = "only a Docker host has external ones; declare it in this file";
+    found.allow_only("external", "false no off", reason);
+    let is_external = found.get("external").is_some_and(|it| it.node.text() == Some("true"));
+    (!is_external).then_some(found)
+}
+
+fn read_declared_file(
+    declared: &Item<'_>,
+    folder: &ProjectFolder,
+    variables: &mut Variables,
+) -> Option<Asked> {
+    declared.check_keys("file environment content name labels external");
+    if let Some(file) = declared.text_of("file") {
+        return Some(Asked::Path { path: folder.normalise(file), writable: false });
+    }
+    if let Some(name) = declared.text_of("environment") {
+        let value = variables.get(name).cloned().ok_or_else(|| format!("set the variable {name}"));
+        return declared.accept(value).map(Asked::Text);
+    }
+    let content = declared.get("content").ok_or("it needs `file`, `environment` or `content`");
+    Some(Asked::Text(declared.accept(content)?.text()?.to_owned()))
+}
+
+fn read_mount(
+    service: &str,
+    target: &str,
+    [top, item]: [&Item<'_>; 2],
+    folder: &ProjectFolder,
+) -> Option<Asked> {
+    item.check_keys("type source target read_only consistency bind volume tmpfs");
+    for (key, known) in [
+        ("bind", "propagation create_host_path selinux recursive"),
+        ("volume", "nocopy labels"),
+        ("tmpfs", "size mode"),
+    ] {
+        item.get(key).iter().for_each(|options| options.check_keys(known));
+    }
+    let writable = item.flag_of("read_only") != Some(true);
+    let fills = item.get("volume").and_then(|options| options.flag_of("nocopy")) != Some(true);
+    let name = match (item.required("type")?, item.text_of("source")) {
+        ("tmpfs", _) => return Some(Asked::Ready(Mount::Temporary)),
+        ("bind", _) if is_listed(TIME_ZONE, target) => {
+            item.report.note("no service gets its machine's time zone, so set TZ", service);
+            return None;
+        }
+        ("bind", _) => {
+            return Some(Asked::Path {
+                path: folder.normalise(item.required("source")?),
+                writable,
+            });
+        }
+        ("volume", None) => Mount::name_of_path(service, target),
+        ("volume", Some(name)) => read_volume_name(name, [top, item])?,
+        _ => item.accept(Err("a mount's type is volume, bind or tmpfs"))?,
+    };
+    Some(Asked::Ready(Mount::Volume { name, writable, fills }))
+}
+
+fn read_volume_name(name: &str, [top, item]: [&Item<'_>; 2]) -> Option<String> {
+    let declared = declaration(top, "volumes", name, item)?;
+    declared.check_keys("name labels driver external");
+    declared.allow_only(
+        "driver",
+        "local",
+        "a volume is a folder of each member's state; remove it",
+    );
+    let is_twin = |(other, volume): &(&str, Item<'_>)| {
+        *other != name && volume.text_of("name") == declared.text_of("name")
+    };
+    if declared.text_of("name").is_some() && top.entries_of("volumes").iter().any(is_twin) {
+        declared.refuse("another volume has the same `name`; use one key for both");
+    }
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let reason = "a volume's name has letters, digits, `-`, `_` and `.`";
+    declared.accept(is_plain.then(|| name.to_owned()).ok_or(reason))
+}
+
+/// Turns the machine's paths into volumes and bundled files, equally for all services.
+pub(crate) struct Resolver<'a> {
+    folder: &'a ProjectFolder,
+    paths: BTreeSet<PathBuf>,
+    /// Those that some service may write, and that hold nothing.
+    volumes: BTreeSet<PathBuf>,
+    pub(crate) files: MountedFiles<'a>,
+}
+
+impl<'a> Resolver<'a> {
+    pub(crate) fn new(folder: &'a ProjectFolder, services: &[AskedMounts<'_>]) -> Self {
+        let all = || services.iter().flat_map(AskedMounts::paths);
+        let is_vacant = |path: &Path| match folder.content(path) {
+            // Docker would create a folder, but the user has most likely forgotten a file.
+            Content::Nothing => path.extension().is_none_or(|ending| ending == "d"),
+            content => content == Content::Empty,
+        };
+        let volumes = all().filter(|(path, writable)| *writable && is_vacant(path));
+        Self {
+            folder,
+            paths: all().map(|(path, _writable)| path.clone()).collect(),
+            volumes: volumes.map(|(path, _writable)| path.clone()).collect(),
+            files: MountedFiles::new(folder),
+        }
+    }
+
+    pub(crate) fn resolve(&mut self, asked: AskedMounts<'_>, service: &mut Service) {
+        for (target, (item, asked)) in asked.all {
+            let mount = match asked {
+                Asked::Ready(mount) => Ok(mount),
+                Asked::Text(text) => Ok(Mount::Files(self.files.add(FileTree::File(text.into())))),
+                Asked::Path { path, writable } => self.of_path(&item, &path, &target, writable),
+            };
+            service.mounts.extend(item.accept(mount).map(|mount| (target, mount)));
+        }
+        for path in &asked.own_volumes {
+            service.add_volume(path);
+        }
+    }
+
+    fn of_path(
+        &mut self,
+        item: &Item<'_>,
+        path: &Path,
+        target: &str,
+        writable: bool,
+    ) -> Result<Mount, String> {
+        let name = shown(path);
+        if is_listed(OF_MACHINE, &name) || name.ends_with(".sock") {
+            return Err(format!(
+                "no service gets {name} of its machine; remove this mount, or give the service a \
+                 profile to leave it out"
+            ));
+        }
+        if self.volumes.contains(path) {
+            let is_nested = |it: &&PathBuf| {
+                *it != path
+                    && it.is_absolute() == path.is_absolute()
+                    && it.starts_with("..") == path.starts_with("..")
+                    && (it.starts_with(path) || path.starts_with(it))
+            };
+            if let Some(other) = self.paths.iter().find(is_nested) {
+                return Err(format!(
+                    "{name} would become a volume, but it overlaps with the mounted {}; use a \
+                     named volume",
+                    shown(other)
+                ));
+            }
+            item.report.note("these folders become volumes, and stay empty on this machine", &name);
+            let name = Mount::name_of_path("", &path.to_string_lossy());
+            return Ok(Mount::Volume { name, writable, fills: false });
+        }
+        match self.folder.content(path) {
+            Content::Nothing => {
+                return Err(format!("{name} is missing; create it, as a file or an empty folder"));
+            }
+            Content::Folder if writable && !is_listed(SETTINGS, target) => {
+                return Err(format!(
+                    "the folder {name} has files, and is writable; add `:ro` if it holds settings, \
+                     or use a named volume for data"
+                ));
+            }
+            _ => {}
+        }
+        let position = self.files.add_path(path)?;
+        if writable {
+            item.report.note("these are part of the version, so they are read-only", name);
+        }
+        Ok(Mount::Files(position))
+    }
+}

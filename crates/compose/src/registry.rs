@@ -1,0 +1,291 @@
+//! Downloads an image from a registry, by the OCI distribution specification.
+
+use crate::{
+    Caller,
+    reference::{Reference, is_loopback},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use docker_credential::DockerCredential;
+use quorate_client::Authorities;
+use quorate_host::program::{Image, parse_digest};
+use quorate_proof::sha256;
+use quorate_types::{Digest, Sha256};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::json;
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use ureq::{
+    Agent, Body,
+    http::{Response, StatusCode, Uri},
+    tls::{PemItem, RootCerts, TlsConfig, parse_pem},
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
+const BLOBS: &str = "blobs/sha256";
+
+const ACCEPT: &str = "application/vnd.oci.image.index.v1+json, \
+    application/vnd.oci.image.manifest.v1+json, \
+    application/vnd.docker.distribution.manifest.list.v2+json, \
+    application/vnd.docker.distribution.manifest.v2+json";
+
+/// An index or a manifest.
+#[derive(Deserialize)]
+struct Document {
+    manifests: Option<Vec<Descriptor>>,
+    config: Option<Descriptor>,
+    #[serde(default)]
+    layers: Vec<Descriptor>,
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: String,
+    size: u64,
+    platform: Option<Platform>,
+}
+
+#[derive(Deserialize)]
+struct Platform {
+    os: String,
+    architecture: String,
+}
+
+#[derive(Deserialize)]
+struct Token {
+    token: Option<String>,
+    access_token: Option<String>,
+}
+
+/// The manifest of an image for this machine.
+pub(crate) struct Manifest {
+    pub(crate) digest: Digest,
+    bytes: Vec<u8>,
+    /// Its configuration and its layers, each with its length.
+    blobs: Vec<(Digest, u64)>,
+}
+
+/// One repository.
+pub(crate) struct Registry<'a> {
+    reference: &'a Reference,
+    agent: Agent,
+    url: String,
+    authorization: Option<String>,
+}
+
+fn refuse<T>(reason: impl ToString) -> io::Result<T> {
+    Err(io::Error::other(reason.to_string()))
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    serde_json::from_slice(bytes).or_else(|_| refuse("the registry's answer is malformed"))
+}
+
+fn read_document(response: Response<Body>) -> io::Result<Vec<u8>> {
+    let body = response.into_body().into_with_config().limit(DOCUMENT_BYTES_MAX);
+    body.read_to_vec().map_err(ureq::Error::into_io)
+}
+
+impl Descriptor {
+    fn digest(&self) -> io::Result<Digest> {
+        let digest = self.digest.strip_prefix("sha256:").and_then(parse_digest);
+        digest.map_or_else(|| refuse("the registry names a digest that is no SHA-256"), Ok)
+    }
+
+    fn fits_machine(&self) -> bool {
+        let is_own =
+            |it: &Platform| it.os == "linux" && it.architecture == Image::own_architecture();
+        self.platform.as_ref().is_none_or(is_own)
+    }
+}
+
+fn tls_config() -> TlsConfig {
+    let pem =
+        Authorities::of_system().path().and_then(|path| fs::read(path).ok()).unwrap_or_default();
+    let roots = Vec::from_iter(parse_pem(&pem).filter_map(|item| match item {
+        Ok(PemItem::Certificate(certificate)) => Some(certificate),
+        _ => None,
+    }));
+    TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .build()
+}
+
+impl<'a> Registry<'a> {
+    pub(crate) fn new(reference: &'a Reference) -> Self {
+        let is_local = is_loopback(reference.host());
+        // A redirect gets no `Authorization` by default.
+        let mut config = Agent::config_builder()
+            .https_only(!is_local)
+            .http_status_as_error(false)
+            // A request fails if the registry has closed the connection meanwhile.
+            .max_idle_connections(0)
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_per_read(Some(READ_TIMEOUT))
+            .tls_config(tls_config());
+        if is_local {
+            config = config.proxy(None);
+        }
+        let scheme = if is_local { "http" } else { "https" };
+        let url = format!("{scheme}://{}/v2/{}", reference.host(), reference.repository);
+        Self { reference, agent: config.build().new_agent(), url, authorization: None }
+    }
+
+    /// Logs in whenever the registry asks, because a token may expire during a download.
+    fn get(&mut self, path: &str) -> io::Result<Response<Body>> {
+        let send = |registry: &Self| {
+            let mut request = registry.agent.get(format!("{}/{path}", registry.url));
+            if let Some(authorization) = &registry.authorization {
+                request = request.header("authorization", authorization);
+            }
+            let sent = request.header("accept", ACCEPT).call();
+            sent.or_else(|error| refuse(format!("the registry cannot be reached: {error}")))
+        };
+        let mut response = send(self)?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            self.authorization = self.authorize(&response)?;
+            response = send(self)?;
+        }
+        check_status(response)
+    }
+
+    fn authorize(&self, refusal: &Response<Body>) -> io::Result<Option<String>> {
+        let basic = match docker_credential::get_credential(self.reference.login()) {
+            Ok(DockerCredential::UsernamePassword(user, password)) => {
+                Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))))
+            }
+            _ => None,
+        };
+        let header = refusal.headers().get("www-authenticate").and_then(|it| it.to_str().ok());
+        let challenges =
+            http_auth::parse_challenges(header.unwrap_or_default()).unwrap_or_default();
+        let Some(bearer) = challenges.iter().find(|it| it.scheme.eq_ignore_ascii_case("bearer"))
+        else {
+            return Ok(basic);
+        };
+        let parameter = |name: &str| {
+            let found = bearer.params.iter().find(|(key, _value)| key.eq_ignore_ascii_case(name));
+            found.map(|(_key, value)| value.to_unescaped()).unwrap_or_default()
+        };
+        let is_private = |realm: &Uri| {
+            realm.scheme_str() == Some("https") || realm.host().is_some_and(is_loopback)
+        };
+        let Some(realm) = parameter("realm").parse::<Uri>().ok().filter(is_private) else {
+            return refuse("the registry asks for a login without HTTPS");
+        };
+        let scope = format!("repository:{}:pull", self.reference.repository);
+        let mut request =
+            self.agent.get(realm).query("service", parameter("service")).query("scope", scope);
+        if let Some(basic) = basic {
+            request = request.header("authorization", basic);
+        }
+        let response = check_status(request.call().map_err(ureq::Error::into_io)?)?;
+        let Token { token, access_token } = parse(&read_document(response)?)?;
+        Ok(token.or(access_token).map(|token| format!("Bearer {token}")))
+    }
+
+    pub(crate) fn find_manifest(&mut self) -> io::Result<Manifest> {
+        let mut version = self.reference.version();
+        let mut expected = self.reference.digest;
+        // An index may name another one.
+        for _depth in 0..3 {
+            let bytes = read_document(self.get(&format!("manifests/{version}"))?)?;
+            let digest = sha256(&bytes);
+            if expected.is_some_and(|expected| expected != digest) {
+                return refuse(format!(
+                    "the registry's manifest does not have the digest {version}"
+                ));
+            }
+            let Document { manifests, config, layers } = parse(&bytes)?;
+            if let Some(config) = config {
+                let all = [config].into_iter().chain(layers).map(|it| Ok((it.digest()?, it.size)));
+                return Ok(Manifest { digest, bytes, blobs: all.collect::<io::Result<_>>()? });
+            }
+            let Some(own) = manifests.into_iter().flatten().find(Descriptor::fits_machine) else {
+                break;
+            };
+            expected = Some(own.digest()?);
+            version = own.digest;
+        }
+        refuse(format!("the registry has no such image for linux/{}", Image::own_architecture()))
+    }
+
+    /// Writes an image to a new OCI folder. It shares the blobs that the `others` have.
+    pub(crate) fn download(
+        &mut self,
+        Manifest { digest, bytes, blobs }: &Manifest,
+        folder: &Path,
+        others: &[PathBuf],
+        caller: &dyn Caller,
+    ) -> io::Result<()> {
+        let total = blobs.iter().fold(0_u64, |sum, (_digest, length)| sum.saturating_add(*length));
+        if total > Image::BYTES_MAX {
+            return refuse(format!("it is larger than {} GiB", Image::BYTES_MAX >> 30));
+        }
+        fs::create_dir_all(folder.join(BLOBS))?;
+        let bar = caller.progress_bar(total);
+        for (digest, length) in blobs {
+            let name = Path::new(BLOBS).join(digest.to_string());
+            let path = folder.join(&name);
+            let has_it = |other: &&PathBuf| {
+                let file = File::open(other.join(&name));
+                file.and_then(|file| copy_checked(file, io::sink(), *length, digest)).is_ok()
+            };
+            let is_shared = others
+                .iter()
+                .find(has_it)
+                .is_some_and(|it| fs::hard_link(it.join(&name), &path).is_ok());
+            if is_shared || path.exists() {
+                bar.inc(*length);
+                continue;
+            }
+            let body = self.get(&format!("blobs/sha256:{digest}"))?.into_body().into_reader();
+            copy_checked(bar.wrap_read(body), File::create_new(path)?, *length, digest)?;
+        }
+        bar.finish_and_clear();
+        fs::write(folder.join(BLOBS).join(digest.to_string()), bytes)?;
+        let index = json!({ "schemaVersion": 2, "manifests": [{ "digest": format!("sha256:{digest}"), "size": bytes.len() }] });
+        fs::write(folder.join("index.json"), index.to_string())
+    }
+}
+
+fn check_status(response: Response<Body>) -> io::Result<Response<Body>> {
+    let remedy = match response.status().as_u16() {
+        200 => return Ok(response),
+        401 | 403 => "check the name, and run `docker login` if the image is private",
+        404 => "check the name and the tag",
+        429 => "wait, or run `docker login`",
+        _ => "try again later",
+    };
+    refuse(format!("the registry answers {}; {remedy}", response.status()))
+}
+
+fn copy_checked(
+    from: impl Read,
+    mut to: impl io::Write,
+    length: u64,
+    digest: &Digest,
+) -> io::Result<()> {
+    let mut from = from.take(length);
+    let mut hash = Sha256::default();
+    let mut buffer = vec![0; 256 << 10];
+    while from.limit() > 0 {
+        let read = match from.read(&mut buffer) {
+            Ok(0) | Err(_) => return refuse("the download was cut short; try again"),
+            Ok(read) => &buffer[..read],
+        };
+        hash.update(read);
+        to.write_all(read)?;
+    }
+    if hash.finish() != *digest {
+        return refuse(format!("the registry's blob does not have its digest, sha256:{digest}"));
+    }
+    Ok(())
+}

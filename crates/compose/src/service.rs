@@ -1,0 +1,217 @@
+//! Translates one service, apart from its mounts.
+
+use crate::{
+    images::{ImageSource, PullPolicy},
+    item::Item,
+    keys::{self, OWN},
+    reference::Reference,
+    sources::ProjectFolder,
+    tree::{Place, Problem, Value},
+    variables::Variables,
+};
+use quorate_host::program::{DumpScript, FurtherImage, ProfileChange, Service, split_command};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+/// How many ports of a range count.
+const RANGE_MAX: usize = 16;
+
+/// A service whose image was not read yet.
+pub(crate) struct DraftService {
+    pub(crate) settings: Service,
+    pub(crate) place: Place,
+    pub(crate) image: Option<ImageSource>,
+    /// The container's TCP ports in `ports`, and in `expose`.
+    pub(crate) published: Vec<u16>,
+    pub(crate) exposed: Vec<u16>,
+    /// Those of `service-port`, which are empty for `none`.
+    pub(crate) named_ports: Option<BTreeSet<u16>>,
+    /// The services that start before it.
+    pub(crate) needs: BTreeSet<String>,
+    /// `Some(None)` for `dump: none`.
+    pub(crate) dump: Option<Option<DumpScript>>,
+}
+
+impl DraftService {
+    pub(crate) fn read(
+        name: &str,
+        item: &Item<'_>,
+        folder: &ProjectFolder,
+        variables: &mut Variables,
+    ) -> Self {
+        keys::check_service(name, item);
+        let own = item.get(OWN);
+        own.iter().for_each(|own| own.check_keys("file service-port volume dump job"));
+        let text_of = |key| item.text_of(key).map(str::to_owned);
+        let settings = Service {
+            name: name.to_owned(),
+            job: own.as_ref().and_then(|own| own.flag_of("job")).unwrap_or(false),
+            entrypoint: item.get("entrypoint").map(|words| read_words(&words)),
+            command: item.get("command").map(|words| read_words(&words)),
+            variables: read_variables(item, folder, variables),
+            user: text_of("user"),
+            working_folder: text_of("working_dir"),
+            stop_signal: text_of("stop_signal"),
+            exposed: None,
+            host_name: item.get("hostname").and_then(|name| host_name(&name, name.text()?)),
+            aliases: read_aliases(item),
+            mounts: BTreeMap::new(),
+        };
+        let own_key = |key| own.as_ref()?.get(key);
+        Self {
+            settings,
+            place: item.node.place.clone(),
+            image: read_image(name, item, folder),
+            published: item.items_of("ports").iter().flat_map(read_published).collect(),
+            exposed: item.items_of("expose").iter().flat_map(read_exposed).collect(),
+            named_ports: own_key("service-port").map(|ports| read_named_ports(&ports)),
+            needs: BTreeSet::new(),
+            dump: own_key("dump").and_then(|dump| read_dump(&dump, folder)),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &String {
+        &self.settings.name
+    }
+
+    pub(crate) fn problem(&self, reason: impl ToString) -> Problem {
+        self.place.problem(&format!("services.{}", self.name()), reason)
+    }
+}
+
+fn read_words(item: &Item<'_>) -> Vec<String> {
+    match item.node.text() {
+        Some(line) => item.accept(split_command(line)).unwrap_or_default(),
+        None => item.texts(),
+    }
+}
+
+/// `environment` wins over `env_file`, whose later files win.
+fn read_variables(
+    service: &Item<'_>,
+    folder: &ProjectFolder,
+    variables: &mut Variables,
+) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::new();
+    for file in service.items_of("env_file") {
+        file.check_keys("path required");
+        let Some(written) = file.required("path") else { continue };
+        let path = folder.normalise(written);
+        if file.flag_of("required") == Some(false) && !folder.path_of(&path).exists() {
+            continue;
+        }
+        let Some(_real) = file.accept(folder.check_inside(&path)) else { continue };
+        match variables.read_file(&folder.path_of(&path)) {
+            Ok(read) => all.extend(read),
+            Err(problem) => file.report.add(problem),
+        }
+    }
+    for (name, item) in service.entries_of("environment") {
+        let value = match item.node.value {
+            Value::Null => variables.get(name).cloned(),
+            _ => item.text().map(str::to_owned),
+        };
+        match value {
+            Some(value) => all.insert(name.to_owned(), value),
+            None => all.remove(name),
+        };
+    }
+    all
+}
+
+/// Returns a host name in lower case, unless it is empty.
+pub(crate) fn host_name(item: &Item<'_>, name: &str) -> Option<String> {
+    let name = Some(name.to_ascii_lowercase()).filter(|name| !name.is_empty())?;
+    item.accept(FurtherImage::check_service_name(&name)).and(Some(name))
+}
+
+fn read_aliases(service: &Item<'_>) -> BTreeSet<String> {
+    let mut names = Vec::from_iter(service.get("container_name"));
+    for (network, item) in service.entries_of("networks") {
+        item.check_keys("aliases priority gw_priority");
+        names.extend(item.items_of("aliases"));
+        if network != "default" {
+            item.report.note("all services share one network, instead of these", network);
+        }
+    }
+    names.iter().filter_map(|name| host_name(name, name.text()?)).collect()
+}
+
+fn read_image(name: &str, service: &Item<'_>, folder: &ProjectFolder) -> Option<ImageSource> {
+    if let Some(file) = service.get(OWN).and_then(|own| own.text_of("file")) {
+        return Some(ImageSource::File(folder.path_of(&folder.normalise(file))));
+    }
+    let policy = match service.text_of("pull_policy") {
+        _ if service.get("build").is_some() => PullPolicy::Built,
+        Some("build") => PullPolicy::Built,
+        Some("never") => PullPolicy::Never,
+        Some("always" | "daily" | "weekly") => PullPolicy::Always,
+        Some(period) if period.starts_with("every_") => PullPolicy::Always,
+        Some("missing" | "if_not_present") | None => PullPolicy::Missing,
+        Some(_) => service.get("pull_policy")?.accept(Err("expected always, missing or never"))?,
+    };
+    let written = match service.text_of("image") {
+        Some(image) => image.to_owned(),
+        None if policy == PullPolicy::Built => format!("{}-{name}", folder.project_name),
+        None => service.accept(Err("it needs `image`, or `x-quorate: {file: IMAGE.tar}`"))?,
+    };
+    let reference =
+        service.get("image").as_ref().unwrap_or(service).accept(Reference::parse(&written));
+    Some(ImageSource::Named(reference?, policy))
+}
+
+fn read_range(item: &Item<'_>, text: &str, protocol: Option<&str>) -> Vec<u16> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let range = first.parse::<u16>().ok().zip(last.parse::<u16>().ok());
+    let range = range.filter(|(first, last)| (1..=*last).contains(first));
+    let range = item.accept(range.ok_or("expected a port from 1 to 65535, or a range of those"));
+    match (range, protocol.unwrap_or("tcp").to_ascii_lowercase().as_str()) {
+        (Some((first, last)), "tcp") => (first..=last).take(RANGE_MAX).collect(),
+        (None, _) | (_, "udp" | "sctp") => Vec::new(),
+        _ => item.accept(Err("expected the protocol tcp or udp")).unwrap_or_default(),
+    }
+}
+
+fn read_published(port: &Item<'_>) -> Vec<u16> {
+    port.check_keys("target published host_ip protocol mode name app_protocol");
+    let target = port.required("target");
+    target.map(|target| read_range(port, target, port.text_of("protocol"))).unwrap_or_default()
+}
+
+fn read_exposed(port: &Item<'_>) -> Vec<u16> {
+    match port.text().map(|text| (text, text.split_once('/'))) {
+        Some((_text, Some((range, protocol)))) => read_range(port, range, Some(protocol)),
+        Some((range, None)) => read_range(port, range, None),
+        None => Vec::new(),
+    }
+}
+
+fn read_named_ports(item: &Item<'_>) -> BTreeSet<u16> {
+    let text = item.texts().join(",");
+    if text.eq_ignore_ascii_case(ProfileChange::NONE) {
+        return BTreeSet::new();
+    }
+    text.split(',').flat_map(|port| read_range(item, port.trim(), None)).collect()
+}
+
+/// Returns the built-in script with this name. No file is read.
+pub(crate) fn built_in_script(name: &str) -> Option<DumpScript> {
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let script = is_name.then(|| DumpScript::named(Path::new(name)).ok())?;
+    script.filter(DumpScript::is_built_in)
+}
+
+fn read_dump(item: &Item<'_>, folder: &ProjectFolder) -> Option<Option<DumpScript>> {
+    let name = item.text()?;
+    if name.eq_ignore_ascii_case(ProfileChange::NONE) {
+        return Some(None);
+    }
+    let file = || {
+        let path = folder.normalise(name);
+        let script = item.accept(DumpScript::named(&folder.path_of(&path)))?;
+        item.accept(folder.check_inside(&path)).and(Some(script))
+    };
+    built_in_script(name).or_else(file).map(Some)
+}

@@ -1,0 +1,322 @@
+//! The settings and the mounted files of a version's services, as a Compose file gives them.
+//!
+//! They hold passwords, so only their hash is part of the version's command line. It covers one
+//! canonical JSON text. So no key here changes its name or its position, and a new one is left out
+//! unless it is set.
+//!
+//! ```text
+//! DATA/versions/roots/HASH.bundle   that text, with mode 0600
+//! ```
+
+mod changes;
+mod check;
+#[cfg(test)]
+pub(in crate::program) mod tests;
+
+pub use changes::VersionChanges;
+
+use super::{ProgramVersions, damage::VERSION_DAMAGED};
+use crate::program::{FilesError, Profile, rules::preamble::is_default};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use quorate_proof::sha256;
+use quorate_system::files::write_private;
+use quorate_types::Digest;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    fs::File,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// More than any bundle within its limits has.
+const VALUES_MAX: usize = 300_000;
+
+/// What a bundle holds.
+#[derive(Clone, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct BundleContents {
+    /// In the order of their start. One of them is the program.
+    pub services: Vec<Service>,
+    /// The files and folders that they mount.
+    pub files: Vec<FileTree>,
+}
+
+/// What replaces the settings of an image.
+#[derive(Clone, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Service {
+    /// Its name among the version's images.
+    pub name: String,
+    /// Whether the start waits for it to exit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub job: bool,
+    /// It also drops the image's `Cmd`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub entrypoint: Option<Vec<String>>,
+    /// The words after the entrypoint.
+    #[serde(skip_serializing_if = "is_default")]
+    pub command: Option<Vec<String>>,
+    /// They override the image's.
+    #[serde(skip_serializing_if = "is_default")]
+    pub variables: BTreeMap<String, String>,
+    /// The user of its first process.
+    #[serde(skip_serializing_if = "is_default")]
+    pub user: Option<String>,
+    /// The folder in which that starts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub working_folder: Option<String>,
+    /// The signal that stops it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stop_signal: Option<String>,
+    /// The TCP ports that it exposes. A worker has none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub exposed: Option<BTreeSet<u16>>,
+    /// What it calls its host, unless that is its name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub host_name: Option<String>,
+    /// The further names that lead to it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub aliases: BTreeSet<String>,
+    /// By their absolute paths.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mounts: BTreeMap<String, Mount>,
+}
+
+/// What a service finds at a path.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub enum Mount {
+    /// A folder of the state, which other services may mount too.
+    Volume {
+        /// The name of that folder.
+        name: String,
+        /// Whether this service may change it.
+        writable: bool,
+        /// Whether a new one gets the files that this service's image has there.
+        fills: bool,
+    },
+    /// The entry of [`BundleContents::files`] at this position, which is read-only.
+    Files(usize),
+    /// A folder that is empty at each start.
+    Temporary,
+}
+
+/// A file, or a folder with all that is in it.
+#[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FileTree {
+    /// A file with the mode 0644.
+    File(#[serde(serialize_with = "encode", deserialize_with = "decode")] Vec<u8>),
+    /// A file with the mode 0755.
+    Program(#[serde(serialize_with = "encode", deserialize_with = "decode")] Vec<u8>),
+    /// A folder with the mode 0755.
+    Folder(BTreeMap<String, FileTree>),
+}
+
+fn encode<S: Serializer>(bytes: &[u8], json: S) -> Result<S::Ok, S::Error> {
+    json.serialize_str(&BASE64_STANDARD.encode(bytes))
+}
+
+fn decode<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<u8>, D::Error> {
+    BASE64_STANDARD.decode(String::deserialize(json)?).map_err(D::Error::custom)
+}
+
+impl Mount {
+    /// Returns the name of a volume that is called after a path. No named volume has an `@`.
+    #[must_use]
+    pub fn name_of_path(prefix: &str, path: &str) -> String {
+        let escaped = path.replace('%', "%25").replace('+', "%2B").replace('/', "+");
+        format!("{prefix}@{escaped}")
+    }
+
+    /// Whether its service can change the file at this path below `work`.
+    #[must_use]
+    pub fn can_change(&self, file: &Path) -> bool {
+        matches!(self, Self::Volume { name, writable: true, .. }
+            if file.starts_with(super::image::shared::folder_of(name)))
+    }
+
+    /// Returns the name of its volume, if it has one.
+    #[must_use]
+    pub fn volume(&self) -> Option<&str> {
+        let Self::Volume { name, .. } = self else { return None };
+        Some(name)
+    }
+}
+
+impl Service {
+    /// Gives it an unnamed volume at a path, unless a mount is there, or a writable volume is
+    /// around it. Returns whether it has.
+    pub fn add_volume(&mut self, path: &str) -> bool {
+        let is_new = !self.keeps(path);
+        if is_new {
+            let name = Mount::name_of_path(&self.name, path);
+            self.mounts
+                .insert(path.to_owned(), Mount::Volume { name, writable: true, fills: true });
+        }
+        is_new
+    }
+
+    /// Whether a mount is at a path, or the nearest one around it is a writable volume.
+    #[must_use]
+    pub fn keeps(&self, path: &str) -> bool {
+        let nearest =
+            self.mounts.iter().rfind(|(target, _mount)| Path::new(path).starts_with(target));
+        nearest.is_some_and(|(target, mount)| {
+            target == path || matches!(mount, Mount::Volume { writable: true, .. })
+        })
+    }
+}
+
+/// Contents that were checked, with their hash.
+#[derive(Clone, Eq, PartialEq)]
+pub struct Bundle {
+    contents: Arc<BundleContents>,
+    hash: Digest,
+}
+
+/// Shows no value.
+impl fmt::Debug for Bundle {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Bundle").finish_non_exhaustive()
+    }
+}
+
+fn refusal(path: &Path, reason: impl ToString) -> FilesError {
+    FilesError::Bundle { path: path.to_owned(), reason: reason.to_string() }
+}
+
+fn text_of(contents: &BundleContents) -> Vec<u8> {
+    serde_json::to_vec(contents).expect("all of its keys are texts")
+}
+
+impl Bundle {
+    /// The most bytes of its text, in which a file takes a third more than its own.
+    pub const BYTES_MAX: usize = 64 << 20;
+
+    /// The most folders around one of its files.
+    pub const DEPTH_MAX: usize = 32;
+
+    /// The most files and folders in it.
+    pub const ENTRIES_MAX: usize = 20_000;
+
+    /// Checks contents. An error quotes no variable's value and no command.
+    pub fn new(contents: BundleContents) -> Result<Self, String> {
+        contents.check()?;
+        let text = text_of(&contents);
+        if text.len() > Self::BYTES_MAX {
+            return Err(check::too_large());
+        }
+        Ok(Self { hash: sha256(&text), contents: Arc::new(contents) })
+    }
+
+    /// Reads its text from a file or a stream.
+    pub fn parse(input: impl io::Read) -> Result<Self, String> {
+        let mut text = Vec::new();
+        let read = input.take(Self::BYTES_MAX as u64 + 1).read_to_end(&mut text);
+        // Each value takes far more memory than its text.
+        let values = text.iter().filter(|byte| b"{,".contains(byte)).count();
+        if read.map_err(|error| error.to_string())? > Self::BYTES_MAX || values > VALUES_MAX {
+            return Err(check::too_large());
+        }
+        // The parser's message would quote a value.
+        Self::new(serde_json::from_slice(&text).map_err(|error| {
+            format!("it is damaged at byte {}, or a later release has made it", error.column())
+        })?)
+    }
+
+    /// Reads a file that [`Self::write`] has written.
+    pub fn read(path: &Path) -> Result<Self, FilesError> {
+        let file = File::open(path).map_err(|error| refusal(path, error))?;
+        Self::parse(file).map_err(|reason| refusal(path, reason))
+    }
+
+    /// Returns the line of a version whose program is this service. Its command is in the bundle.
+    #[must_use]
+    pub fn line_of(service: &str) -> String {
+        format!("service {service}")
+    }
+
+    /// Returns its canonical text.
+    #[must_use]
+    pub fn text(&self) -> Vec<u8> {
+        text_of(&self.contents)
+    }
+
+    /// Writes that text to a file that only its owner can read.
+    pub fn write(&self, to: &Path) -> io::Result<()> {
+        write_private(to, self.text())
+    }
+
+    /// Returns the SHA-256 of that text.
+    #[must_use]
+    pub fn hash(&self) -> Digest {
+        self.hash
+    }
+
+    /// Returns what it holds.
+    #[must_use]
+    pub fn contents(&self) -> &BundleContents {
+        &self.contents
+    }
+
+    /// Returns the service with this name.
+    #[must_use]
+    pub fn service(&self, name: &str) -> Option<&Service> {
+        self.contents.services.iter().find(|service| service.name == name)
+    }
+
+    /// Returns the names of the volumes that its services mount.
+    #[must_use]
+    pub fn volumes(&self) -> BTreeSet<&str> {
+        let mounts = self.contents.services.iter().flat_map(|service| service.mounts.values());
+        mounts.filter_map(Mount::volume).collect()
+    }
+
+    fn read_with(hash: &Digest, path: &Path) -> Result<Self, FilesError> {
+        let bundle = Self::read(path)?;
+        if bundle.hash != *hash {
+            return Err(refusal(path, "it has another hash; restore the original"));
+        }
+        Ok(bundle)
+    }
+}
+
+impl ProgramVersions {
+    pub(super) fn bundle_path(&self, hash: &Digest) -> PathBuf {
+        self.roots().folder(hash).with_extension("bundle")
+    }
+
+    /// Stores a copy of the bundle in a file, which must have this hash, unless it is stored.
+    pub fn add_bundle(&self, hash: &Digest, source: &Path) -> Result<(), FilesError> {
+        self.store.create_once(&self.bundle_path(hash), |copy| {
+            Bundle::read_with(hash, source)?.write(copy).map_err(FilesError::at(copy))
+        })
+    }
+
+    /// Returns the bundle that these rules name, if they name one.
+    pub(in crate::program) fn bundle_of(
+        &self,
+        rules: &Profile,
+    ) -> Result<Option<Bundle>, FilesError> {
+        let Some(hash) = rules.bundle_hash() else { return Ok(None) };
+        let path = self.bundle_path(&hash);
+        if !path.exists() {
+            return Err(refusal(&path, "it is missing; deploy the version's Compose file again"));
+        }
+        let bundle = Bundle::read_with(&hash, &path)?;
+        bundle.check_names(rules).map_err(|reason| refusal(&path, reason))?;
+        Ok(Some(bundle))
+    }
+
+    /// Sets a version's bundle aside if it is damaged, so that the replica fetches it again.
+    pub(super) fn drop_damaged_bundle(&self, rules: &Profile) -> Result<(), FilesError> {
+        let Some(hash) = rules.bundle_hash() else { return Ok(()) };
+        let path = self.bundle_path(&hash);
+        let is_damaged = std::fs::read(&path).is_ok_and(|text| sha256(&text) != hash);
+        if is_damaged { self.store.set_aside(&path, VERSION_DAMAGED) } else { Ok(()) }
+    }
+}

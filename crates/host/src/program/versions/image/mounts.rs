@@ -1,0 +1,230 @@
+//! Places a service's mounts in its image, and writes what they show.
+//!
+//! ```text
+//! HOME/work/quorate/.volumes/NAME/   a volume
+//! PRIVATE/mounts/N                   the bundle's files, or a temporary folder; for one start
+//! ```
+//!
+//! A target follows the image's links, but no link inside another mount, which a service may have
+//! made. This runs before any process of the instance does.
+
+use super::{ImageStart, shared, volumes::create_folder};
+use crate::program::{
+    Bundle, FileTree, FilesError, Mount, Service,
+    files::{
+        self,
+        lookup::{Found, Lookup},
+    },
+    image_parts::ServiceMount,
+    rules::volumes::is_reserved,
+};
+use std::{
+    fs::{self, File, Permissions},
+    io,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// A mount, and where it leads in the image.
+#[derive(Clone, Debug)]
+pub(super) struct PlacedMount {
+    pub(super) mount: Mount,
+    /// A relative path without links.
+    pub(super) target: PathBuf,
+    is_file: bool,
+}
+
+impl PlacedMount {
+    /// Returns a service's mounts. Each comes after those that it lies in.
+    pub(super) fn place_all(
+        root: &(impl Lookup + ?Sized),
+        bundle: &Bundle,
+        service: &Service,
+    ) -> Result<Vec<Self>, String> {
+        let mut placed: Vec<(&Path, Self)> = Vec::new();
+        // A folder comes before the paths inside it.
+        for (path, mount) in &service.mounts {
+            let written = Path::new(path.trim_start_matches('/'));
+            let is_file = matches!(mount, Mount::Files(position)
+                if !matches!(bundle.contents().files[*position], FileTree::Folder(_)));
+            let inside = placed.iter().rev().find_map(|(outer, placed)| {
+                Some(placed.target.join(written.strip_prefix(outer).ok()?))
+            });
+            let target = inside.map_or_else(|| resolve(root, written, is_file), Ok);
+            let target = target.map_err(|reason| format!("the mount at {path:?} {reason}"))?;
+            placed.push((written, Self { mount: mount.clone(), target, is_file }));
+        }
+        let mut all = Vec::from_iter(placed.into_iter().map(|(_written, placed)| placed));
+        all.sort_by(|one, other| one.target.cmp(&other.target));
+        // Many files name both /run and /var/run.
+        all.dedup_by(|one, other| one.target == other.target && one.mount == other.mount);
+        let collide = |pair: &&[Self]| {
+            pair[0].target == pair[1].target
+                || pair[0].is_file && pair[1].target.starts_with(&pair[0].target)
+        };
+        match all.windows(2).find(collide) {
+            Some(pair) => Err(format!("two mounts lead to \"/{}\"", pair[0].target.display())),
+            None => Ok(all),
+        }
+    }
+}
+
+fn resolve(root: &(impl Lookup + ?Sized), path: &Path, is_file: bool) -> Result<PathBuf, String> {
+    let target = root.resolve(path).map_err(|error| format!("cannot be placed: {error}"))?;
+    let has_file_above = target.ancestors().skip(1).any(|it| matches!(root.find(it), Found::File));
+    let reason = match root.find(&target) {
+        _ if target.to_str().is_none_or(is_reserved) => "is a link to a place that cannot be one",
+        _ if has_file_above => "lies below a file of the image",
+        Found::File if !is_file => "is a folder, but the image has a file there",
+        Found::Folder if is_file => "is a file, but the image has a folder there",
+        _ => return Ok(target),
+    };
+    Err(reason.to_owned())
+}
+
+impl ImageStart {
+    /// Writes its mounted files below its folder `home`, creates the mount points that lie inside
+    /// other mounts, and lists all mounts for the sandbox. Whatever the state gains gets `time`.
+    pub(crate) fn prepare_mounts(
+        &mut self,
+        [program_home, home]: [&Path; 2],
+        time: Option<SystemTime>,
+    ) -> Result<(), FilesError> {
+        let Some(service) = &self.service else { return Ok(()) };
+        let mut prepared: Vec<ServiceMount> = Vec::new();
+        let mut prepare = |number: usize, placed: &PlacedMount| {
+            let own = files::private(&home.canonicalize()?).join("mounts").join(number.to_string());
+            own.parent().map_or(Ok(()), fs::create_dir_all)?;
+            let (source, is_writable) = match &placed.mount {
+                Mount::Volume { name, writable, .. } => {
+                    let work = files::work(&program_home.canonicalize()?);
+                    (work.join(shared::create(&work, name, time)?), *writable)
+                }
+                Mount::Files(position) => {
+                    write_tree(&service.bundle.contents().files[*position], &own)?;
+                    (own, false)
+                }
+                Mount::Temporary => {
+                    fs::create_dir(&own).and_then(|()| finish(&own, 0o1777))?;
+                    (own, true)
+                }
+            };
+            let outer = prepared.iter().rfind(|outer| placed.target.starts_with(&outer.target));
+            if let Some(outer) = outer {
+                let inner = placed.target.strip_prefix(&outer.target).map_err(io::Error::other)?;
+                let time = if outer.volume.is_some() { time } else { Some(UNIX_EPOCH) };
+                create_mount_point(&outer.source, inner, placed.is_file, time)?;
+            }
+            let is_nested = outer.is_some();
+            let volume = placed.mount.volume().map(shared::folder_of);
+            let target = placed.target.clone();
+            prepared.push(ServiceMount { source, target, is_writable, is_nested, volume });
+            io::Result::Ok(())
+        };
+        for (number, placed) in service.mounts.iter().enumerate() {
+            prepare(number, placed)
+                .map_err(FilesError::at(&Path::new("/").join(&placed.target)))?;
+        }
+        self.folders.mounts = prepared;
+        Ok(())
+    }
+}
+
+fn write_tree(tree: &FileTree, path: &Path) -> io::Result<()> {
+    match tree {
+        FileTree::File(bytes) => fs::write(path, bytes).and_then(|()| finish(path, 0o644)),
+        FileTree::Program(bytes) => fs::write(path, bytes).and_then(|()| finish(path, 0o755)),
+        FileTree::Folder(entries) => {
+            fs::create_dir(path)?;
+            entries.iter().try_for_each(|(name, entry)| write_tree(entry, &path.join(name)))?;
+            finish(path, 0o755)
+        }
+    }
+}
+
+/// Gives an entry attributes that are equal at all members.
+fn finish(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(mode))?;
+    files::set_time(path, UNIX_EPOCH)
+}
+
+fn create_mount_point(
+    outer: &Path,
+    inner: &Path,
+    is_file: bool,
+    time: Option<SystemTime>,
+) -> io::Result<()> {
+    let is_taken = || {
+        io::Error::other(
+            "the mount around it has a link or another kind of file there; remove that, or move \
+             this mount",
+        )
+    };
+    let folder = if is_file { inner.parent().unwrap_or(inner) } else { inner };
+    create_folder(outer, folder, time)?.ok_or_else(is_taken)?;
+    let path = outer.join(inner);
+    match path.symlink_metadata() {
+        Ok(found) if is_file && !found.is_file() => Err(is_taken()),
+        Ok(_found) => Ok(()),
+        Err(_missing) => {
+            File::create_new(&path)?.set_permissions(Permissions::from_mode(0o644))?;
+            let Some(time) = time else { return Ok(()) };
+            files::set_time(&path, time).and(files::set_time(&outer.join(folder), time))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::versions::bundle::tests::{bundle, volume};
+    use serde_json::{Value, json};
+    use std::os::unix::fs::symlink;
+
+    fn place(mounts: Value) -> Result<Vec<String>, String> {
+        let root = tempfile::tempdir().unwrap();
+        for name in ["run", "var", "data"] {
+            fs::create_dir(root.path().join(name)).unwrap();
+        }
+        fs::write(root.path().join("conf"), "").unwrap();
+        for (link, target) in [("var/run", "../run"), ("data/link", "/var"), ("shm", "/dev/shm")] {
+            symlink(target, root.path().join(link)).unwrap();
+        }
+        let services = json!([{ "name": "web", "mounts": mounts }]);
+        let bundle = bundle(services, json!([{ "file": "" }])).unwrap();
+        let all = PlacedMount::place_all(root.path(), &bundle, bundle.service("web").unwrap())?;
+        Ok(all.iter().map(|placed| placed.target.display().to_string()).collect())
+    }
+
+    #[test]
+    fn a_target_follows_the_links_of_the_image_unless_a_mount_covers_them() {
+        let mounts = json!({
+            "/var/run": "temporary", "/run": "temporary", "/run/secrets/key": { "files": 0 },
+            "/data": volume("a"), "/data-2": volume("b"), "/data/link/b": volume("b"),
+        });
+        let expected = ["data", "data/link/b", "data-2", "run", "run/secrets/key"];
+        assert_eq!(place(mounts).unwrap(), expected);
+        for (mounts, refusal) in [
+            (json!({ "/conf": volume("a") }), "has a file there"),
+            (json!({ "/data": { "files": 0 } }), "has a folder there"),
+            (json!({ "/conf/a": volume("a") }), "below a file"),
+            (json!({ "/shm": volume("a") }), "cannot be one"),
+            (json!({ "/run": volume("a"), "/var/run": volume("b") }), "two mounts"),
+            (json!({ "/a": { "files": 0 }, "/a/b": volume("b") }), "two mounts"),
+        ] {
+            assert!(place(mounts).unwrap_err().contains(refusal), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn no_mount_point_is_created_behind_a_link() {
+        let [volume, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        symlink(outside.path(), volume.path().join("link")).unwrap();
+        symlink(outside.path().join("new"), volume.path().join("dangling")).unwrap();
+        for (inner, is_file) in [("link", false), ("link/a", true), ("dangling", true)] {
+            assert!(create_mount_point(volume.path(), Path::new(inner), is_file, None).is_err());
+        }
+        assert_eq!(outside.path().read_dir().unwrap().count(), 0);
+    }
+}
