@@ -251,7 +251,8 @@ impl<'a> Registry<'a> {
         }
         bar.finish_and_clear();
         fs::write(folder.join(BLOBS).join(digest.to_string()), bytes)?;
-        let index = json!({ "schemaVersion": 2, "manifests": [{ "digest": format!("sha256:{digest}"), "size": bytes.len() }] });
+        let manifest = json!({ "digest": format!("sha256:{digest}"), "size": bytes.len() });
+        let index = json!({ "schemaVersion": 2, "manifests": [manifest] });
         fs::write(folder.join("index.json"), index.to_string())
     }
 }

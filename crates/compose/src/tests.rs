@@ -56,7 +56,8 @@ impl Desktop {
         let home = folder.path().display().to_string();
         let shell = [("HOME".to_owned(), home.clone()), ("PATH".to_owned(), home)].into();
         let desktop = Self { folder, shell, notes: Mutex::default(), bars: Mutex::default() };
-        let db = json!({ "Cmd": ["db"], "ExposedPorts": { "5432/tcp": {} }, "Volumes": { "/rows": {} } });
+        let ports = json!({ "5432/tcp": {} });
+        let db = json!({ "Cmd": ["db"], "ExposedPorts": ports, "Volumes": { "/rows": {} } });
         let shop = json!({ "Cmd": ["shop"], "ExposedPorts": { "8000/tcp": {} } });
         for (name, process) in [("db", db), ("shop", shop)] {
             desktop.write(&format!("{name}/config.json"), image_config(&process));

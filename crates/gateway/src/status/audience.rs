@@ -121,7 +121,8 @@ mod tests {
     }
 
     fn rules() -> Value {
-        json!({ "agree": ["trace", "env-file-SECRET", "bundle-SECRET"], "first_version": "SECRET", "warnings": [] })
+        let agree = ["trace", "env-file-SECRET", "bundle-SECRET"];
+        json!({ "agree": agree, "first_version": "SECRET", "warnings": [] })
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Hands a version's variables, its bundle and its images to a member in private files.
 //!
 //! They must not travel in the request, because any local user can take the port of a member that
-//! is down. The member may also be unable to read the operator's own files, or the operator's cache.
+//! is down. The member may also be unable to read the operator's own files or cache.
 
 use crate::{Failure, files, setup::refusal};
 use quorate_gateway::NewVersion;

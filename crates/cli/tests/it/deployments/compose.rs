@@ -10,7 +10,8 @@ use std::fs;
 
 /// Writes `box.tar`, whose `/media` has a file.
 const SAVE: &str = r#"
-    mkdir -p root/bin root/etc root/media root/run root/var saved; tools=$(which sh cat mkdir rm stat)
+    mkdir -p root/bin root/etc root/media root/run root/var saved
+    tools=$(which sh cat mkdir rm stat)
     cp $tools root/bin; ln -s ../run root/var/run; printf logo >root/media/logo
     cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
     cc -o root/bin/box shell.c; echo 'hosts: files' >root/etc/nsswitch.conf

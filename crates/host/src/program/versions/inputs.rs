@@ -125,7 +125,7 @@ impl ProgramVersions {
         self.roots().archive(root).path.exists()
     }
 
-    /// Returns a path at which another process may leave inputs. The replica's next start removes it.
+    /// Returns where another process may leave inputs. The replica's next start removes that.
     pub fn handover_folder(&self) -> PathBuf {
         self.path().join(format!("{UNFINISHED_PREFIX}deploy-{}", std::process::id()))
     }
