@@ -193,6 +193,8 @@ table! {
     has_private_timers: Edition(5),
     /// Whether a server may exit with an error within the request that has started it.
     excuses_helpers: Edition(5),
+    /// Whether an image that has ended no longer keeps the others' timers from firing.
+    forgets_ended_images: Edition(5),
 }
 
 impl Behaviour {

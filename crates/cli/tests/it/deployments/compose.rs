@@ -22,13 +22,14 @@ const SAVE: &str = r#"
     echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' >saved/manifest.json
     tar -C saved -cf box.tar ."#;
 
-/// Each service notes its start, and the job only if it reaches the database.
+/// Each service notes its start, and the job only if it reaches the database. The worker leaves
+/// an orphan at its stop, after which the timers of the others must still fire.
 const COMPOSE: &str = r#"
 x-box: &box {x-quorate: {file: box.tar}}
 services:
   worker:
     <<: *box
-    command: sh -c 'box web && printf worker, >>/log/starts; exec box rest'
+    command: sh -c 'box web && printf worker, >>/log/starts; box rest & exec box rest'
     volumes: [log:/log]
   web:
     <<: *box

@@ -7,7 +7,8 @@
 #include <string.h>
 #include <unistd.h>
 
-static void stop(int number) { _exit(0); }
+/* It needs a timer, as many servers do. */
+static void stop(int number) { _exit(usleep(100000)); }
 
 int main(int count, char **arguments) {
   struct sockaddr_in at = {AF_INET, htons(80), {0}, {0}};

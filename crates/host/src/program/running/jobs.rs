@@ -17,7 +17,7 @@ pub(super) async fn run(prepared: PreparedPart, wiring: &Wiring) -> Result<(), P
     let ended = timeout(limit, with_timers(timeline.clone(), is_running, job.guard.wait())).await;
     job.stop().await;
     if let Some(timeline) = timeline {
-        timeline.lock().await.remove_last();
+        timeline.lock().await.on_last_ended();
     }
     let (stopped, output) = job.outcome();
     let command = job.command.clone();

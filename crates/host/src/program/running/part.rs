@@ -514,6 +514,10 @@ impl RunningPart {
         let _ = self.guard.write_input(&GuardMessage::Save { grace_ms }.encode()).await;
         let stopped = self.guard.stop_guard(STOP_TIMEOUT + grace);
         with_timers(self.timeline.clone(), || true, stopped).await;
+        // Images stop in the reverse order of their start.
+        if let Some(timeline) = self.timeline.take() {
+            timeline.lock().await.on_last_ended();
+        }
         self.outcome()
     }
 

@@ -58,6 +58,7 @@ impl Timeline {
             guards: Vec::new(),
             settler: Settler::new(plan.notices.clone()),
             last_rest: None,
+            forgets_ended_images: plan.behaviour().forgets_ended_images,
         })))
     }
 
@@ -127,6 +128,7 @@ pub(super) struct Timers {
     pub(super) settler: Settler,
     /// When a timer last fired because the program rested while it was awaited.
     last_rest: Option<Instant>,
+    forgets_ended_images: bool,
 }
 
 impl Timers {
@@ -139,10 +141,12 @@ impl Timers {
         Ok(())
     }
 
-    /// Forgets the image that was added last, which has ended.
-    pub(super) fn remove_last(&mut self) {
-        self.guards.pop();
-        self.settler.remove_last();
+    /// Notes that the last of the running images has ended. Its final report may hold all timers.
+    pub(super) fn on_last_ended(&mut self) {
+        if self.forgets_ended_images {
+            self.guards.pop();
+            self.settler.remove_last();
+        }
     }
 
     /// Returns when a request with this agreed time begins. The clock never goes back.
