@@ -110,7 +110,7 @@ impl Program {
         let (further, unknown) =
             crate::setup::compose::further_arguments(&application, &parser, given);
         if matches!(command, Command::Deploy(_)) && !unknown.is_empty() && !console.is_json() {
-            console.note(format_args!("note: only `init` applies {}", unknown.join(", ")));
+            console.note(format_args!("note: only a new cluster gets {}", unknown.join(", ")));
         }
         let mut words = Vec::from_iter(std::env::args_os());
         let end = words.iter().position(|word| word == "--").unwrap_or(words.len());

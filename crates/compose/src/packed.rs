@@ -164,7 +164,7 @@ pub(crate) fn read(path: &Path, caller: &dyn Caller) -> Result<Application, Erro
         checked.or_else(refuse).map_err(at(path))?;
     }
     for (name, values) in &manifest.options {
-        caller.note(&format!("the packed file sets {name}: {values:?}"));
+        caller.note(&format!("the packed file sets {name}: {}", values.join(" ").escape_debug()));
     }
     let Manifest { program, port, named_ports, options, .. } = manifest;
     Ok(Application {

@@ -259,7 +259,9 @@ impl Node {
         if new.accept {
             staged.rehearsal = self.rehearse(&versions, version, new, deployments).await?;
         } else if let Some(running) = self.status.instance().and_then(|it| it.version()) {
-            let changes = blocking(move || versions.changes(&running, &version)).await?;
+            let interval = plan.checkpoint_entries;
+            let changes =
+                blocking(move || versions.changes([&running, &version], interval)).await?;
             let changes = changes.map_err(|it| Refusal::new(500, it.code(), it.to_string()))?;
             staged.changes = changes.lines;
             staged.kept_passwords = changes.kept_passwords;

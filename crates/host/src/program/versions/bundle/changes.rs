@@ -196,9 +196,17 @@ impl ProgramVersions {
         rules[0].env_file != rules[1].env_file || old != new
     }
 
-    /// Returns what a stored version changes, if it has a bundle.
-    pub fn changes(&self, running: &Digest, new: &Digest) -> Result<VersionChanges, FilesError> {
-        let [old_rules, rules] = [running, new].map(|it| self.rules_of(it).unwrap_or_default());
+    /// Returns what a stored version changes, if it has a bundle. `configured` is the interval of
+    /// checkpoints for a version that names none.
+    pub fn changes(
+        &self,
+        [running, new]: [&Digest; 2],
+        configured: Option<u64>,
+    ) -> Result<VersionChanges, FilesError> {
+        let [old_rules, rules] = [running, new].map(|version| Profile {
+            checkpoint_entries: self.interval_of(version, configured),
+            ..self.rules_of(version).unwrap_or_default()
+        });
         let Some(bundle) = self.bundle_of(&rules)? else { return Ok(VersionChanges::default()) };
         // A deployment may have to replace a version whose bundle is lost.
         let old_bundle = self.bundle_of(&old_rules).unwrap_or_default();
