@@ -137,11 +137,15 @@ fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> 
         return doubt(format!("the program may need a server, and a rehearsal has none: {error}"));
     }
     let is_evidence = match error {
-        ProgramError::Ended { output, .. } => !output.contains(NOT_CONFINED),
+        ProgramError::Ended { output, .. } | ProgramError::JobFailed { output, .. } => {
+            !output.contains(NOT_CONFINED)
+        }
         ProgramError::Script { failure: ScriptFailure::NoRoom, .. } => return doubt(NO_ROOM),
         ProgramError::Script { failure, .. } => *failure != ScriptFailure::Lost,
         ProgramError::NotListening { .. }
         | ProgramError::PortsClosed { .. }
+        | ProgramError::JobRunning { .. }
+        | ProgramError::NotResting { .. }
         | ProgramError::NotReady { .. } => is_timeout_evidence,
         _ => false,
     };
