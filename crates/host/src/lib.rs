@@ -86,6 +86,7 @@ pub use status::{
     pacing::PAUSE_MAX,
     state_loss::DEPLOY_MISSING,
     switch_time::SwitchTime,
+    timer_status::TimerStatus,
     vote_status::{CHECKPOINT_HELD, ERASURE_NEEDS_CHECKPOINT},
 };
 pub use worker::Host;

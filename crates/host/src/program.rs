@@ -81,7 +81,7 @@ pub use rules::{
     profile::Profile,
     volumes::ImageRules,
 };
-pub(crate) use running::{Pace, Timeline, VersionRules};
+pub(crate) use running::{ClockView, Pace, Timeline, VersionRules};
 pub use running::{Program, SETTLE_FACTOR, output::ProgramOutput};
 pub use sandbox::{
     KernelFeatures, POSTGRES_SOCKETS,

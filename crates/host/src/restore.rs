@@ -49,9 +49,10 @@ use quorate_replica::{
     instance::{
         CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin, Return,
     },
+    ticks,
 };
 use quorate_system::locked;
-use quorate_types::{Call, Index, Response, Slot};
+use quorate_types::{Call, Index, Request, Response, Slot};
 use replay::Replay;
 use reset::ResetMethod;
 use review::ReplayReview;
@@ -479,7 +480,7 @@ impl<D: Disk> Restorer<D> {
             if self.tracker.has_passed(call.index) {
                 break;
             }
-            if let Some(answer) = acceptance::recorded(&call.request) {
+            if let Some(answer) = self.own_answer(&call.request).await {
                 self.tracker.on_answer(&mut served, call, answer.clone());
                 answers.push(Some(answer));
                 continue;
@@ -517,6 +518,16 @@ impl<D: Disk> Restorer<D> {
         answers
     }
 
+    /// Returns the answer to a request of which the instance must know nothing.
+    async fn own_answer(&mut self, request: &Request) -> Option<Response> {
+        if let Some(program) = self.kind.program_mut()
+            && program.is_early_tick(request).await
+        {
+            return Some(Response::new(ticks::EARLY));
+        }
+        acceptance::recorded(request)
+    }
+
     /// Executes a hint's calls and holds their answers, unless something else must come first. A
     /// layer 2 follows the logged outcomes, and a checkpoint or a snapshot needs a settled state.
     pub(super) async fn serve_ahead(&mut self, hint: Hint) {
@@ -546,6 +557,9 @@ impl<D: Disk> Restorer<D> {
     fn publish(&self) -> bool {
         let next = self.tracker.next();
         self.metrics.publish_called(self.kind.program().is_some_and(OwnProgram::was_called));
+        if let Some(program) = self.kind.program() {
+            program.publish_timers();
+        }
         let outage = self.kind.outage_cause();
         if !self.tracker.is_lost()
             && let Some(loss) = outage.or(self.caller.lack_of_room())

@@ -11,4 +11,5 @@ pub(super) mod pacing;
 mod progress;
 pub(super) mod state_loss;
 pub(super) mod switch_time;
+pub(super) mod timer_status;
 pub(crate) mod vote_status;

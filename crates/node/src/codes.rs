@@ -413,6 +413,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          timer is due again after each restore, and at the stop for a deployment. The program's \
          output shows the fault. Name this version in `copy.keep_killed`, so that its files are \
          kept as the timer leaves them, and deploy a version without the fault.";
+    "timers-wait":
+        "A restart fires all timers since the last checkpoint or deployment again. Once they have \
+         taken five minutes, a replica no longer runs them while nobody visits, so a job at night \
+         waits for the next request. A checkpoint ends this. If the program keeps all its state \
+         in files, use `--checkpoint-entries N` with `quorate deploy`. With an interval, the \
+         status says why the checkpoint is held.";
     "program-go-unedited":
         "The mechanism `go` edits only executables of Go 1.22 to 1.26 whose runtime has the usual \
          machine code. Another one runs unchanged, so the order of its maps differs between \

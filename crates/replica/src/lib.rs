@@ -63,6 +63,7 @@ pub mod shares;
 pub mod status;
 #[cfg(test)]
 mod tests;
+pub mod ticks;
 
 pub use outcomes::{acceptance, answers, deploy, difference, outcome, retries, shed};
 pub use pipeline::{admit, certify, execute, order, record, replay, signatures};

@@ -24,7 +24,7 @@ use quorate_compose::Application;
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
 use quorate_host::program::{
-    Change, EnvFile, Profile, ProfileChange, parse_digest, quote_for_shell,
+    Change, EnvFile, Mechanism, Profile, ProfileChange, parse_digest, quote_for_shell,
 };
 use quorate_types::Digest;
 use rollout::Rollout;
@@ -329,6 +329,10 @@ impl Deploy {
         if !(is_local || is_running || sequencers.is_empty() || self.again.is_some()) {
             console.note("the sequencers need the version too: their operators run this command");
         }
+        let is_new = !is_running && self.again.is_none();
+        if is_new && matches!(progress, Progress::Running(_)) && has_timers(&reached).await {
+            console.note("timers wait for the first request, so you can still take this back");
+        }
         if is_running && !withdraws && matches!(progress, Progress::Running(_)) {
             console.note("this version was already deployed: a quorum had accepted it");
         }
@@ -439,12 +443,22 @@ fn parse_again(text: &str) -> Result<String, Failure> {
 
 /// Returns the sequencers of layer 2, as the first replica that answers knows them.
 async fn sequencers_of(replicas: &[Endpoint]) -> Vec<SequencerStatus> {
+    let layer2 = first_status(replicas).await.and_then(|status| status.layer2);
+    layer2.map(|layer2| layer2.sequencers).unwrap_or_default()
+}
+
+async fn has_timers(replicas: &[Endpoint]) -> bool {
+    let rules = first_status(replicas).await.and_then(|status| status.instance?.rules);
+    rules.is_some_and(|rules| rules.agree.iter().any(|name| name == Mechanism::Timers.name()))
+}
+
+async fn first_status(replicas: &[Endpoint]) -> Option<Status> {
     for replica in replicas {
         if let Ok(status) = status::fetch(&Authorities::of_system(), replica).await {
-            return status.layer2.map(|layer2| layer2.sequencers).unwrap_or_default();
+            return Some(status);
         }
     }
-    Vec::new()
+    None
 }
 
 /// Waits until the reached replicas run the version. Does not wait for other organisations, or for

@@ -14,6 +14,7 @@ mod missing;
 mod outages;
 mod rehearsals;
 mod restarts;
+mod ticks;
 mod updates;
 
 use crate::{

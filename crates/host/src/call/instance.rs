@@ -25,6 +25,7 @@ use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
 use quorate_gateway::{is_internal_path, may_reach_internal_path};
 use quorate_proof::{ChainRules, Coverage, Hardening, PublicUrl, passing, public_url::FORWARDED};
+use quorate_replica::ticks::{self, is_tick};
 use quorate_types::{Call, Request, Response};
 use std::time::Duration;
 use thiserror::Error;
@@ -148,6 +149,8 @@ pub struct ServiceInstance {
     transport: Option<Transport>,
     overdue: OverdueRequests,
     version: VersionRules,
+    /// Whether the program has ended while the last tick was announced.
+    has_ended: bool,
     last_refusal: String,
 }
 
@@ -165,6 +168,7 @@ impl ServiceInstance {
             transport: None,
             overdue: OverdueRequests::default(),
             version: VersionRules::default(),
+            has_ended: false,
             last_refusal: String::new(),
         }
     }
@@ -180,6 +184,7 @@ impl ServiceInstance {
             transport: None,
             overdue: OverdueRequests::default(),
             version: program.version_rules(),
+            has_ended: false,
             last_refusal: String::new(),
         }
     }
@@ -190,6 +195,7 @@ impl ServiceInstance {
         program.set_call_timeout(self.rules.call_timeout).await;
         self.timers = program.timers_of_call(self.rules.call_timeout * REPLAY_TIMEOUT_FACTOR);
         program.begin_request(call.time, call.seed).await;
+        self.has_ended = is_tick(&call.request) && program.try_wait().is_some();
         if program.has_unfinished_timers().await {
             // One may be its idle timeout, and a request that meets the close counts as executed.
             self.connection = None;
@@ -223,6 +229,13 @@ impl ServiceInstance {
         factor: u32,
     ) -> Result<Response, NoAnswer> {
         let timeout = self.rules.call_timeout.saturating_mul(factor);
+        if self.version.has_ticks && is_tick(&call.request) {
+            self.timers = None;
+            if self.has_ended {
+                return Err(NoAnswer::Broken("a timer has ended the program".to_owned()));
+            }
+            return Ok(Response::new(ticks::PASSED));
+        }
         if self.rules.is_reserved(&call.request.path) {
             let detail = "the path is the replica's own way to its instance of the service";
             return Ok(Response::problem(403, "copy-own-path", detail));

@@ -195,6 +195,8 @@ table! {
     excuses_helpers: Edition(5),
     /// Whether an image that has ended no longer keeps the others' timers from firing.
     forgets_ended_images: Edition(5),
+    /// Whether its timers make up the turns of a pause, and its replica answers ticks.
+    makes_up_turns: Edition(5),
 }
 
 impl Behaviour {

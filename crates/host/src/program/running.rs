@@ -17,7 +17,7 @@ mod version_rules;
 mod wiring;
 
 pub use settling::SETTLE_FACTOR;
-pub(crate) use timeline::{Pace, Timeline};
+pub(crate) use timeline::{ClockView, Pace, Timeline};
 pub(crate) use version_rules::VersionRules;
 
 use super::{
@@ -165,6 +165,7 @@ struct RunningProgram {
     settler: Option<Settler>,
     /// The further images that start once it is ready.
     later: Vec<PreparedPart>,
+    timer_time: Duration,
 }
 
 impl Program {
@@ -241,6 +242,7 @@ impl Program {
             file_times,
             settler,
             later,
+            timer_time: Duration::ZERO,
         });
         self.was_called = false;
         Ok(port)

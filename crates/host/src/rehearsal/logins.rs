@@ -59,7 +59,7 @@ impl Login {
         let last = find_last_step(log, entries.clone(), request)?;
         let looks_like_one = is_login(&last.exchange);
         let mut wanted = credentials(&last.exchange.request);
-        let earlier = calls_from_newest(log, entries.start..last.entry.0);
+        let earlier = log.calls_from_newest(entries.start..last.entry.0);
         let mut steps = vec![last];
         for (entry, exchange) in earlier {
             if wanted.is_empty() || steps.len() > PREPARATIONS_MAX {
@@ -82,7 +82,7 @@ impl Login {
     ) -> Option<Self> {
         let mut login = Self::find(log, entries.clone(), write);
         let mut wanted = &credentials(write) - &identity(write);
-        for (entry, exchange) in calls_from_newest(log, entries).take(ENTRIES_MAX as usize) {
+        for (entry, exchange) in log.calls_from_newest(entries).take(ENTRIES_MAX as usize) {
             if wanted.is_empty() {
                 break;
             }
@@ -112,7 +112,7 @@ fn find_last_step(
     let mut first_issuer = None;
     // PHP issues the cookie with the form, and the login only carries it.
     let mut carrying_login = None;
-    for (entry, exchange) in calls_from_newest(log, entries) {
+    for (entry, exchange) in log.calls_from_newest(entries) {
         if wanted.is_empty() || wanted.len() > WANTED_MAX {
             break;
         }
@@ -134,13 +134,6 @@ fn find_last_step(
         first_issuer.get_or_insert(LoginStep { entry, exchange, issued });
     }
     carrying_login.or(first_issuer)
-}
-
-fn calls_from_newest(
-    log: &impl LoggedCalls,
-    entries: Range<u64>,
-) -> impl Iterator<Item = (Index, Exchange)> {
-    entries.rev().map(Index).filter_map(|entry| Some((entry, log.call(entry)?)))
 }
 
 fn take_issued(wanted: &mut BTreeSet<Credential>, exchange: &Exchange) -> BTreeSet<Credential> {

@@ -4,7 +4,7 @@ use super::{
     changes::InstanceFiles,
     kinds::Covered,
     outage::rehearse_in_outage,
-    probes::{ENTRIES_MAX, LoggedCalls as _},
+    probes::LoggedCalls as _,
     routes::DiscardedRoutes,
     scratch::{NO_ROOM, Scratch, UNREADABLE},
     script::{Change, rehearse},
@@ -119,8 +119,8 @@ impl<D: Disk> RehearsalParts<D> {
         }
         change.since = last.next.0;
         change.has_new_variables = versions.may_have_other_keys([&rules[0], &rules[1]]);
-        let first = last.next.0.min(end.0.saturating_sub(ENTRIES_MAX));
-        let entries = first.max(self.history.reader.pruned_below())..end.0;
+        let pruned = self.history.reader.pruned_below();
+        let entries = self.history.newest(pruned..end.0).start.min(last.next.0).max(pruned)..end.0;
         let mut scratch = self.scratch(last, end, new, &change)?;
         let kills = count_kills_for_memory();
         let rehearsal = async {

@@ -6,6 +6,7 @@ use super::{
     routes::{DiscardedRoutes, parent_of, route_of},
     words::Word,
 };
+use quorate_replica::ticks::is_tick;
 use quorate_types::{Exchange, Index, Request};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -17,8 +18,12 @@ use std::{
 
 const PROBES_MAX: usize = 64;
 
-/// How many of the newest entries are read.
+/// How many of the newest entries are read. Ticks do not count, or a quiet weekend would leave a
+/// rehearsal nothing to ask.
 pub(super) const ENTRIES_MAX: u64 = 10_000;
+
+/// How many ticks are skipped, which is about a month of them.
+const TICKS_MAX: u64 = 250_000;
 
 /// The longest body of a `POST` that may be a read.
 const QUERY_BYTES_MAX: usize = 64 << 10;
@@ -30,6 +35,24 @@ const CONDITIONS: [&str; 5] = ["if-", "range", "content-", "idempotency-key", "d
 pub(super) trait LoggedCalls {
     /// Returns `None` for any other entry, and for one that was pruned.
     fn call(&self, entry: Index) -> Option<Exchange>;
+
+    /// Returns those of these entries that are read.
+    fn newest(&self, entries: Range<u64>) -> Range<u64> {
+        let mut first = entries.start.max(entries.end.saturating_sub(ENTRIES_MAX));
+        let earliest = entries.start.max(first.saturating_sub(TICKS_MAX));
+        let mut entry = entries.end;
+        while entry > first && first > earliest {
+            entry -= 1;
+            first -= u64::from(self.call(Index(entry)).is_some_and(|call| is_tick(&call.request)));
+        }
+        first..entries.end
+    }
+
+    /// Returns the calls in these entries from the newest on, except for ticks.
+    fn calls_from_newest(&self, entries: Range<u64>) -> impl Iterator<Item = (Index, Exchange)> {
+        let calls = entries.rev().map(Index).filter_map(|entry| Some((entry, self.call(entry)?)));
+        calls.filter(|(_entry, call)| !is_tick(&call.request))
+    }
 }
 
 /// How a probe follows from a logged exchange.
@@ -145,7 +168,7 @@ impl Sample {
             |entry| log.call(Index(entry)).filter(|call| !discarded.covers(&call.request.path));
         let mut search = MarkSearch::new();
         let mut candidates = Candidates::default();
-        for entry in entries.start.max(entries.end.saturating_sub(ENTRIES_MAX))..entries.end {
+        for entry in log.newest(entries) {
             let Some(exchange) = kept_call(entry) else { continue };
             let shows_marks = !search.add(Index(entry), &exchange).shown.is_empty();
             for (derivation, cost) in derivations(&exchange, shows_marks) {
@@ -261,6 +284,8 @@ fn hash(value: &impl Hash) -> u64 {
 mod tests {
     use super::*;
     use crate::rehearsal::tests::{exchange, request};
+    use quorate_replica::ticks::{PASSED, tick};
+    use quorate_types::{Response, Salt};
 
     fn probes(log: &Vec<Exchange>, discard: &str, earlier: &Evidence) -> Vec<String> {
         let discarded = DiscardedRoutes::among(&[discard.to_owned()]);
@@ -300,6 +325,15 @@ mod tests {
             assert!(probes.contains(&"GET /rare".to_owned()));
             assert_eq!(probes.contains(&"GET /cart".to_owned()), has_cart);
         }
+    }
+
+    #[test]
+    fn ticks_crowd_out_no_request() {
+        let tick =
+            Exchange { request: tick(Salt([0; 16])).into(), response: Response::new(PASSED) };
+        let mut log = vec![exchange("GET /cart", "", 200, "")];
+        log.resize(2 * ENTRIES_MAX as usize, tick);
+        assert_eq!(probes(&log, "", &Evidence::default()), ["GET /cart"]);
     }
 
     #[test]

@@ -90,16 +90,15 @@ impl Survey {
             attempts: BTreeMap::new(),
             survey: Self::default(),
         };
-        for (count, entry) in (1..).zip(entries) {
+        let is_clients = |(_entry, Exchange { request, .. }): &(u64, Exchange)| {
+            !request.path.starts_with(OWN_PATHS) && is_allowed(&request.path, discarded)
+        };
+        let calls = entries.filter_map(|entry| Some((entry, log.call(Index(entry))?)));
+        for (count, (entry, exchange)) in (1..).zip(calls.filter(is_clients)) {
             if count % ENTRIES_MAX == 0 {
                 reader.forget_most_marks();
             }
-            let is_clients = |Exchange { request, .. }: &Exchange| {
-                !request.path.starts_with(OWN_PATHS) && is_allowed(&request.path, discarded)
-            };
-            if let Some(exchange) = log.call(Index(entry)).filter(is_clients) {
-                reader.add(entry, &exchange);
-            }
+            reader.add(entry, &exchange);
         }
         reader.note_attempts();
         reader.survey

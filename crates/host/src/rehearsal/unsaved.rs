@@ -116,9 +116,9 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
                 && route_of(&other.request.path) == route
                 && without_echoes(&other) != own
         };
-        let newest = self.entries.clone().rev().take(ENTRIES_MAX as usize);
+        let newest = self.log.calls_from_newest(self.entries.clone()).take(ENTRIES_MAX as usize);
         !self.marks.shown(&logged.request, &logged.response.body).is_empty()
-            || newest.filter_map(|entry| self.log.call(Index(entry))).any(differs)
+            || newest.map(|(_entry, call)| call).any(differs)
     }
 }
 

@@ -11,7 +11,7 @@ use quorate_ledger::Disk;
 use quorate_replica::instance::{CallFailure, CallLog as _, InstanceTracker};
 use quorate_system::locked;
 use quorate_types::{Call, Response};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -87,6 +87,7 @@ impl Caller {
         self.check_margin()?;
         // A replay waits for background work and timers too.
         let began = Instant::now();
+        let mut timer_time = Duration::ZERO;
         if let Some(program) = kind.program_mut()
             && self.layer2.is_none()
         {
@@ -96,7 +97,9 @@ impl Caller {
             if locked(&self.metrics.first.lessons).pacing.has_differed() {
                 program.process.replay_in_real_time();
             }
+            let before = program.process.timer_time();
             self.instance.announce(&mut program.process, call).await;
+            timer_time = program.process.timer_time().saturating_sub(before);
         }
         kind.check_same(&self.instance, tracker)?;
         self.metrics.calls.inc();
@@ -128,7 +131,7 @@ impl Caller {
         match result {
             Ok(answer) => {
                 tracker.mark_executed();
-                self.metrics.add_replay_time(began.elapsed());
+                self.metrics.add_replay_time(began.elapsed().saturating_sub(timer_time));
                 if let Some(program) = kind.program_mut()
                     && self.layer2.is_none()
                 {

@@ -24,8 +24,11 @@ use crate::{
     switching::run_blocking,
 };
 use quorate_ledger::Disk;
-use quorate_replica::instance::{CallLog as _, HarmlessReads, InstanceTracker};
-use quorate_types::{Call, Index};
+use quorate_replica::{
+    instance::{CallLog as _, HarmlessReads, InstanceTracker},
+    ticks::is_tick,
+};
+use quorate_types::{Call, Index, Request};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -54,6 +57,8 @@ pub(crate) struct OwnProgram {
     read_routes: Vec<String>,
     /// Whether the program got a call since its start. Only then a switch keeps its files.
     was_called: bool,
+    /// Whether its version has written the files of its start, once a tick has depended on that.
+    has_own_files: Option<bool>,
     /// Whether the program has exited before, without a call since the last switch.
     has_exited_unused: bool,
     /// When to check that the start point is still kept.
@@ -89,6 +94,7 @@ impl OwnProgram {
             has_layer2,
             read_routes,
             was_called: false,
+            has_own_files: None,
             has_exited_unused: false,
             check_at: Instant::now(),
             outage: None,
@@ -126,6 +132,29 @@ impl OwnProgram {
     /// Returns whether the program has got a call since its start.
     pub(crate) fn was_called(&self) -> bool {
         self.was_called
+    }
+
+    /// Whether its version has neither written its files, nor got a call.
+    async fn is_on_trial(&mut self) -> bool {
+        if !self.was_called && self.has_own_files.is_none() {
+            self.has_own_files = Some(self.schedule.has_own_files().await);
+        }
+        !self.was_called && self.has_own_files == Some(false)
+    }
+
+    /// Whether this is a tick that would make the start of a version on trial permanent.
+    pub(crate) async fn is_early_tick(&mut self, request: &Request) -> bool {
+        is_tick(request)
+            && !self.has_layer2
+            && self.process.version_rules().behaviour.makes_up_turns
+            && self.is_on_trial().await
+    }
+
+    /// Publishes its clock, unless its version is on trial.
+    pub(crate) fn publish_timers(&self) {
+        let takes_ticks = self.was_called || self.has_own_files == Some(true);
+        let clock = if takes_ticks { self.process.ticking_clock() } else { None };
+        self.metrics.timers.publish(clock, self.process.timer_time());
     }
 
     /// Scans the log up to the instance's next request. Returns whether a switch is due.
@@ -181,6 +210,7 @@ impl OwnProgram {
     ) -> Result<(), StateLoss> {
         self.process.stop().await;
         self.was_called = false;
+        self.has_own_files = None;
         self.metrics.publish_called(false);
         let found = self.schedule.start(history, layer2).await;
         self.metrics.publish_version(self.schedule.version());
@@ -237,6 +267,9 @@ impl OwnProgram {
             self.metrics.disk.check_before().or(Err(StateLoss::DiskFull))?;
         }
         self.metrics.dumps.publish_failure(None);
+        if self.process.ticking_clock().is_some() {
+            self.has_own_files = Some(self.schedule.has_own_files().await);
+        }
         Ok(address)
     }
 

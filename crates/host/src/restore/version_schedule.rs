@@ -39,6 +39,7 @@ use quorate_replica::{
 };
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 /// How often the time for a dump script doubles. A deployment must wait for one that hangs.
@@ -129,6 +130,13 @@ impl VersionSchedule {
     /// Whether the state at that point was found damaged, or a quorum has contradicted it.
     pub(crate) fn is_start_discarded(&self) -> bool {
         self.start.as_ref().is_some_and(|start| self.states.has_discarded(start))
+    }
+
+    /// Whether the running version has written the files at that point.
+    pub(crate) async fn has_own_files(&self) -> bool {
+        let Some(start) = self.start.clone() else { return false };
+        let states = self.states.clone();
+        spawn_blocking(move || states.has_own_files(&start)).await.unwrap_or(false)
     }
 
     /// Returns how to start the program from that point.

@@ -7,6 +7,7 @@ use super::{
     first_instance::FirstInstance,
     progress::ReplayProgress,
     state_loss::{REPLAY_DIFFERS, StateLoss},
+    timer_status::TimerStatus,
     vote_status::VoteStatus,
 };
 use crate::program::InstanceAddress;
@@ -86,6 +87,8 @@ pub struct InstanceMetrics {
     pub votes: VoteStatus,
     /// The dumps that have failed.
     pub dumps: DumpStatus,
+    /// Whether its timers need a tick.
+    pub timers: TimerStatus,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.
@@ -120,6 +123,7 @@ struct Published {
     late_slot: Option<Slot>,
     progress: Option<ReplayProgress>,
     /// The time that the calls since the start point took, and that a restore would take again.
+    /// It leaves out the time of `timers`.
     replay_time: Duration,
 }
 
@@ -343,7 +347,9 @@ impl InstanceMetrics {
 pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Exposition) {
     let help = "1 if this replica has an instance of the service, running or not";
     metrics.gauge("has_instance", help, u8::from(instance.is_some()));
-    let time = instance.map(|instance| locked(&instance.published).replay_time).unwrap_or_default();
+    let time = instance.map_or(Duration::ZERO, |instance| {
+        instance.timers.spent() + locked(&instance.published).replay_time
+    });
     let help = "The time that the instance took for the requests that a restore would replay";
     metrics.gauge("replay_seconds", help, time.as_secs_f64());
     let slow = instance.map_or(0, |instance| instance.slow_calls.get());

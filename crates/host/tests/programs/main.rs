@@ -118,6 +118,8 @@ const TESTS: &[(&str, fn())] = &tests! {
     timers::jobs_caches_and_schedulers_agree_with_a_replay_in_java
     timers::unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum
     timers::a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save
+    timers::a_repeating_timer_makes_up_the_last_minute_of_each_pause_from_edition_5_on
+    timers::a_tick_gets_no_answer_if_a_timer_has_ended_the_program
     timers::a_long_poll_is_named_and_moves_the_clock_no_faster_than_real_time
     timers::a_long_poll_that_is_busy_at_its_timeout_is_named_but_no_slow_request
     timers::timers_still_fire_beside_a_thread_that_spins

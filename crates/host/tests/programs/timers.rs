@@ -11,8 +11,9 @@ use quorate_host::{
     program::{Mechanism, Notice, Profile, ProgramPlan, Saving},
 };
 use quorate_proof::sha256;
+use quorate_replica::ticks::tick;
 use quorate_testing::skip;
-use quorate_types::{Call, Index, Request, UnixMillis};
+use quorate_types::{Call, Index, Request, Salt, UnixMillis};
 use std::{fs, process::Command, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -236,6 +237,41 @@ pub(crate) fn a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save()
         instance.get(HOUR_MS, "/save/60").await.unwrap();
         instance.checkpoint(24 * HOUR_MS).await.unwrap();
         assert_eq!(instance.get(24 * HOUR_MS, "/saved").await.unwrap(), "/save/60");
+    });
+}
+
+pub(crate) fn a_repeating_timer_makes_up_the_last_minute_of_each_pause_from_edition_5_on() {
+    for (edition, expected) in [(4, [1, 1]), (5, [200, 601])] {
+        let site = site();
+        let Some(rules) = rules(&[]) else { return };
+        let command = Profile { edition, ..rules }.join(PYTHON).into();
+        let turns = block_on(async {
+            let plan = ProgramPlan { command, ..site.plan() };
+            let mut instance = Instance::start(plan, call_rules()).await;
+            let mut counts = Vec::new();
+            for after_ms in [1_000, 21_000, HOUR_MS] {
+                if edition == 5 && after_ms == 21_000 {
+                    assert_eq!(instance.send(11_000, tick(Salt([0; 16]))).await.unwrap(), "");
+                }
+                let answer = instance.get(after_ms, "/").await.unwrap();
+                counts.push(answer.split(' ').nth(2).unwrap().parse::<u64>().unwrap());
+            }
+            [counts[1] - counts[0], counts[2] - counts[1]]
+        });
+        // A turn may come just before a pause, or at its end.
+        let is_near = |(turns, expected): (&u64, u64)| turns.abs_diff(expected) <= 1;
+        assert!(turns.iter().zip(expected).all(is_near), "edition {edition}: {turns:?}");
+    }
+}
+
+pub(crate) fn a_tick_gets_no_answer_if_a_timer_has_ended_the_program() {
+    let site = site();
+    let Some(plan) = plan(&site, PYTHON, &[]) else { return };
+    block_on(async {
+        let mut instance = Instance::start(plan, call_rules()).await;
+        instance.get(1_000, "/crash").await.unwrap();
+        instance.send(2_000, tick(Salt([0; 16]))).await.unwrap();
+        assert!(instance.send(9_000, tick(Salt([1; 16]))).await.is_err());
     });
 }
 

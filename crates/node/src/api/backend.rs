@@ -426,6 +426,7 @@ impl Node {
                 instance.checkpoints.compared().newest.map(|state| state.next.0);
             rules.shares_versions = self.config.file().instance.share_versions.is_some();
             rules.warnings.extend(instance.replay_warning());
+            rules.warnings.extend(instance.timers.warning(rules.checkpoint_entries));
             rules.warnings.extend(changes);
             rules.warnings.extend(instance.stranded_warning(audience));
             rules.warnings.extend(instance.disk.warning());

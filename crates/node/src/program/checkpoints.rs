@@ -1,9 +1,10 @@
 //! Rehearses the program's checkpoints, and votes for them ([`CheckpointVote`]).
 //!
 //! A replica rehearses when the log has passed the interval, when an erasure needs a checkpoint,
-//! when its program keeps failing, or when f + 1 members have voted. It votes unless it has a
-//! [`Hold`] or a doubt. In doubt it follows f + 1 others, of which one is correct and has evidence.
-//! So does a replica whose instance is broken, because a checkpoint is what repairs it.
+//! when its program keeps failing or its timers make a replay long, or when f + 1 members have
+//! voted. It votes unless it has a [`Hold`] or a doubt. In doubt it follows f + 1 others, of which
+//! one is correct and has evidence. So does a replica whose instance is broken, because a
+//! checkpoint is what repairs it.
 //!
 //! Once rehearsals have taken their share of the time, a checkpoint in which nothing is new gets
 //! the vote without one. That never holds in an outage, when a program may be unable to save.
@@ -123,6 +124,7 @@ impl Voter<'_> {
                 me: self.node.config.me(),
                 committee: self.node.config.committee(),
                 is_erasure_due: self.watch_deadline(&round),
+                has_long_timers: self.instance.timers.needs_checkpoint(),
                 may_retry_dump: self.dump_budget.may_retry(Instant::now()),
                 is_dump_paused: self
                     .dump_pause

@@ -28,7 +28,10 @@ use crate::{
     inbox::{Inbox, Notice},
     other_groups::{followed::Followed, sibling},
     peers::{carrier::BodyCarrier, pages::PageSender},
-    program::{checkpoints::vote_for_checkpoints, unused_versions::delete_unused_versions},
+    program::{
+        checkpoints::vote_for_checkpoints, ticks::tick_for_timers,
+        unused_versions::delete_unused_versions,
+    },
     status::{NodeStatus, disk_use::DiskUse, evidence::Evidence, reachability::Reachability},
     storage::{
         keys::{membership, verifier},
@@ -80,6 +83,7 @@ impl RunningEpoch {
             tasks::spawn(order_ticks(epoch.node.clone()));
             tasks::spawn(order_probes(epoch.node.clone()));
             tasks::spawn(vote_for_checkpoints(epoch.node.clone()));
+            tasks::spawn(tick_for_timers(epoch.node.clone()));
             tasks::spawn(delete_unused_versions(epoch.node.clone(), lasting.reader.clone()));
             let Node(parts) = &epoch.node;
             if let Some(deliveries) = parts.deliveries.clone() {

@@ -6,6 +6,7 @@ use crate::{
     epochs::approval,
     outcomes::{acceptance, deploy, outcome::Agreed},
     pipeline::execute::{ExecutionRules, key_reused, replay_table_full, signature_outside_window},
+    ticks,
 };
 use borsh::BorshSerialize as _;
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, response_content};
@@ -107,6 +108,7 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     if deploy::is_deployment(chain, &exchange.request)
         || acceptance::is_recorded(exchange)
         || approval::is_own_answer(exchange)
+        || ticks::is_early(exchange)
     {
         return false;
     }
@@ -124,7 +126,8 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
 pub(crate) fn hides_call(chain: ChainRules, exchange: &Exchange) -> bool {
     let is_honest = is_unanswered(&exchange.response)
         || acceptance::is_recorded(exchange)
-        || approval::is_own_answer(exchange);
+        || approval::is_own_answer(exchange)
+        || ticks::is_early(exchange);
     chain >= ChainRules::V2 && !is_honest && !was_called(chain, exchange)
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     Program,
-    timeline::{Pace, STOP_TIME, Timeline},
+    timeline::{ClockView, Pace, STOP_TIME, Timeline},
 };
 use crate::program::{Notice, ProgramPlan, messages::GuardMessage};
 use quorate_proof::sha256;
@@ -42,6 +42,17 @@ impl Program {
         Some((self.timeline.clone()?, pace))
     }
 
+    /// Returns its clock, if ticks move that.
+    pub(crate) fn ticking_clock(&self) -> Option<ClockView> {
+        let timeline = self.timeline.as_ref()?;
+        self.running.as_ref()?.version_rules.has_ticks.then(|| timeline.view())
+    }
+
+    /// Returns how long its timers have taken to make up their turns since its start.
+    pub(crate) fn timer_time(&self) -> Duration {
+        self.running.as_ref().map_or(Duration::ZERO, |running| running.timer_time)
+    }
+
     /// Returns whether the program never rests, so that its timers fire without a wait for them.
     pub(crate) async fn has_unfinished_timers(&self) -> bool {
         let Some(timeline) = &self.timeline else { return false };
@@ -62,7 +73,13 @@ impl Program {
                 file_times.begin_request(time);
             }
         };
+        let began = Instant::now();
         timers.catch_up(end, date_files).await;
+        if let Some(running) = &mut self.running
+            && running.version_rules.has_ticks
+        {
+            running.timer_time += began.elapsed();
+        }
         self.last_seed = seed;
         self.blame_timers(has_due);
     }

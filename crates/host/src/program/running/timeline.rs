@@ -4,19 +4,26 @@
 //! `docs/internals/formats.md` lists.
 
 use super::{
-    catch_up::CatchUp,
+    catch_up::{CatchUp, LEAD, next_step},
     part::RunningPart,
     settling::{Settler, pause_after},
 };
 use crate::program::{
     Notice, ProgramPlan,
     clock_file::ClockFile,
+    edition::Behaviour,
     request_starts::{REQUEST_STEP, STEADY_OFFSET},
     timer_file::{LoggedTime, TimerFile, TimerOrder, TimerReport},
 };
+use quorate_replica::ticks::ProgramClock;
 use quorate_system::clock::since_epoch;
 use quorate_types::UnixMillis;
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::{
     sync::{Mutex, MutexGuard},
     task::yield_now,
@@ -46,6 +53,21 @@ pub(crate) enum Pace {
 #[derive(Clone, Debug)]
 pub(crate) struct Timeline(Arc<Mutex<Timers>>);
 
+/// Shows a program's clock to other threads, for as long as the program runs.
+#[derive(Clone, Debug)]
+pub(crate) struct ClockView(Weak<Mutex<Timers>>);
+
+impl ClockView {
+    /// Returns `None` while timers may fire.
+    pub(crate) fn read(&self) -> Option<ProgramClock> {
+        let timeline = self.0.upgrade()?;
+        let timers = timeline.try_lock().ok()?;
+        let in_millis = |time: Duration| UnixMillis(time.as_millis() as u64);
+        let deadline = timers.deadlines().first().copied().map(in_millis);
+        Some(ProgramClock { now: in_millis(timers.time.now), deadline })
+    }
+}
+
 impl Timeline {
     /// Begins at the agreed time of a program's start.
     pub(super) fn of(plan: &ProgramPlan) -> Self {
@@ -58,8 +80,12 @@ impl Timeline {
             guards: Vec::new(),
             settler: Settler::new(plan.notices.clone()),
             last_rest: None,
-            forgets_ended_images: plan.behaviour().forgets_ended_images,
+            behaviour: plan.behaviour(),
         })))
+    }
+
+    pub(super) fn view(&self) -> ClockView {
+        ClockView(Arc::downgrade(&self.0))
     }
 
     pub(super) async fn lock(&self) -> MutexGuard<'_, Timers> {
@@ -128,7 +154,7 @@ pub(super) struct Timers {
     pub(super) settler: Settler,
     /// When a timer last fired because the program rested while it was awaited.
     last_rest: Option<Instant>,
-    forgets_ended_images: bool,
+    behaviour: Behaviour,
 }
 
 impl Timers {
@@ -143,7 +169,7 @@ impl Timers {
 
     /// Notes that the last of the running images has ended. Its final report may hold all timers.
     pub(super) fn on_last_ended(&mut self) {
-        if self.forgets_ended_images {
+        if self.behaviour.forgets_ended_images {
             self.guards.pop();
             self.settler.remove_last();
         }
@@ -168,7 +194,23 @@ impl Timers {
     /// Fires the timers that are due until `end`, and then jumps there. Each time at which they
     /// write files is passed to `date_files` first.
     pub(super) async fn catch_up(&mut self, end: Duration, mut date_files: impl FnMut(Duration)) {
-        let mut catch_up = CatchUp::new(self.time.now, end);
+        let lead_end = self.time.now + LEAD;
+        while self.behaviour.makes_up_turns
+            && let Some(&first_due) = self.deadlines().first()
+            && let Some(step) = next_step(self.time.now, first_due, end)
+        {
+            self.jump(lead_end, step, &mut date_files).await;
+        }
+        self.jump(lead_end, end, &mut date_files).await;
+    }
+
+    async fn jump(
+        &mut self,
+        lead_end: Duration,
+        end: Duration,
+        date_files: &mut impl FnMut(Duration),
+    ) {
+        let mut catch_up = CatchUp::new(lead_end, end);
         while let Some(deadline) = catch_up.next(self.time.now, &self.deadlines()) {
             date_files(self.date_files_at(deadline));
             if !self.fire_at(deadline).await {

@@ -3,7 +3,7 @@
 use crate::{
     BodyRules,
     agreed::ProgramSecret,
-    program::{Profile, edition::Behaviour},
+    program::{Mechanism, Profile, edition::Behaviour},
 };
 use quorate_proof::sha256;
 use quorate_types::Digest;
@@ -15,6 +15,8 @@ pub(crate) struct VersionRules {
     pub(crate) body: BodyRules,
     pub(crate) volatile: Arc<BTreeSet<String>>,
     pub(crate) behaviour: Behaviour,
+    /// Whether a tick only moves the program's clock.
+    pub(crate) has_ticks: bool,
     secret: Option<ProgramSecret>,
 }
 
@@ -25,6 +27,7 @@ impl VersionRules {
             body: BodyRules::new(&rules.replace)?,
             volatile: Arc::new(rules.volatile.clone()),
             behaviour: rules.behaviour(),
+            has_ticks: rules.behaviour().makes_up_turns && rules.has(Mechanism::Timers),
             secret,
         })
     }

@@ -116,6 +116,13 @@ impl KeptStates {
         Ok(StartPoint { next, version, time: Some(time), kept })
     }
 
+    /// Whether the version that starts here, or a copy of it, has written this point's files.
+    pub(crate) fn has_own_files(&self, start: &StartPoint) -> bool {
+        let writer = start.kept.as_ref().and_then(|kept| kept.shipped);
+        writer
+            .is_some_and(|writer| self.versions().is_named_by(&start.version, &writer.to_string()))
+    }
+
     /// Describes the newest kept state, or else genesis. Returns `None` before the first start.
     pub fn last_switch(&self) -> Option<LastSwitch> {
         let Some((Manifest { next, version, shipped, .. }, _folder)) = self.newest() else {

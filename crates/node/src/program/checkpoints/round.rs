@@ -69,6 +69,8 @@ pub(super) struct Situation {
     pub(super) me: ReplicaId,
     pub(super) committee: Committee,
     pub(super) is_erasure_due: bool,
+    /// Whether a restart would take long to fire the program's timers again.
+    pub(super) has_long_timers: bool,
     /// Whether a dump that is held may be rehearsed again.
     pub(super) may_retry_dump: bool,
     /// Whether no dump is tried yet, because the last one was given up.
@@ -199,6 +201,7 @@ impl Round {
         let Self { tail, plain, .. } = self;
         // Votes for a dump do not count here, because an erasure would bring them in every round.
         let is_due = self.needs_restart
+            || situation.has_long_timers
             || tail.has_passed(plain.interval, tail.since)
             || tail.wanted_by_others(situation.committee) == Some(tail.since)
                 && tail.voters(tail.since, situation.committee).for_plain.has_one_correct();
@@ -245,6 +248,7 @@ mod tests {
             me: ReplicaId(0),
             committee: committee(),
             is_erasure_due: false,
+            has_long_timers: false,
             may_retry_dump: false,
             is_dump_paused: false,
             now: Instant::now(),
@@ -267,6 +271,15 @@ mod tests {
         }
         let erasing = Situation { is_erasure_due: true, ..situation() };
         assert_eq!(round("e", 40).next_vote(erasing), Some(Dump));
+    }
+
+    #[test]
+    fn long_timers_cause_a_checkpoint_only_with_an_interval() {
+        let ticking = Situation { has_long_timers: true, ..situation() };
+        let mut round = round("c", 40);
+        assert_eq!(round.next_vote(ticking), Some(Plain));
+        round.plain.interval = 0;
+        assert_eq!(round.next_vote(ticking), None);
     }
 
     #[test]

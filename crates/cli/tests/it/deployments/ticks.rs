@@ -1,0 +1,40 @@
+//! Timers run while nobody visits, but not in a version that may still be taken back.
+
+use super::{COUNTER, Fixture};
+use crate::running::wait_for;
+use quorate_host::program::Mechanism;
+use std::{fs, thread::sleep, time::Duration};
+
+/// Notes each second in a file.
+const SCHEDULER: &str = "
+import threading, time
+def schedule():
+    while True:
+        time.sleep(1)
+        open('seconds', 'a').write('.')
+threading.Thread(target=schedule, daemon=True).start()";
+
+#[test]
+fn an_idle_program_runs_its_timers_once_its_version_has_had_a_request() {
+    if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces, Mechanism::Timers]) {
+        return;
+    }
+    let options = ["--agree", "trace,namespaces,timers", "--call-timeout", "60000"];
+    let Some((fixture, _dev)) = Fixture::start_with(&[SCHEDULER, COUNTER].concat(), &options)
+    else {
+        return;
+    };
+    let seconds = |i| fs::read(fixture.data(i).join("program/work/seconds")).unwrap_or_default();
+    assert_eq!(fixture.count(0).exits(0).stdout, "1");
+    let before = seconds(0).len();
+    wait_for("a tick", || (0..4).all(|i| seconds(i).len() >= before + 9));
+
+    fixture.user.write("app/form", "{} again");
+    let deployed = fixture.deploy_with(&fixture.line, &["--discard=/"]).exits(0);
+    assert!(deployed.stderr.contains("timers wait"), "{deployed:?}");
+    let before = seconds(0);
+    sleep(Duration::from_secs(12));
+    assert_eq!(seconds(0), before);
+    assert_eq!(fixture.count(1).exits(0).stdout, "2 again");
+    assert!(seconds(1).len() >= before.len() + 5);
+}
