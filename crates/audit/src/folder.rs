@@ -16,7 +16,7 @@ use quorate_node::backup::Contents;
 use quorate_proof::{Entry, Policy, PolicyChain, Strict, Witnessed};
 use quorate_replica::Snapshot;
 use quorate_types::{
-    Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate, UnixMillis,
+    Digest, Exchange, Head, Index, LogItem, ReplicaId, Slot, StableCertificate, UnixMillis,
 };
 use std::{
     ops::Range,
@@ -202,6 +202,14 @@ impl DataFolder {
     /// Returns the first entry whose exchange is kept.
     pub(crate) fn pruned(&self) -> u64 {
         self.reader.pruned_below()
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.reader.size()
+    }
+
+    pub(crate) fn item(&mut self, index: Index) -> AuditResult<Option<LogItem>> {
+        self.read(|reader| reader.item(index))
     }
 
     /// Reads the wanted exchanges of a range of entries.

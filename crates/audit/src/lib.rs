@@ -34,6 +34,7 @@
 //! |---|---|
 //! | [`archive`] | reads the files of `quorate archive` |
 //! | [`outsider`] | prepares the service's program from a backup alone |
+//! | [`export`] | replays the end of a member's own log, and keeps the program's files |
 //! | [`walk`] | checks each entry |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
 //! | `shortcut` | finds signed states for that instance, if it cannot execute the whole log |
@@ -57,6 +58,7 @@ mod error;
 mod events;
 mod evidence;
 pub mod exchanges;
+pub mod export;
 pub mod files;
 pub mod finding;
 pub mod folder;

@@ -66,7 +66,7 @@ impl Outsider<'_> {
         let start_timeout = plan.start_timeout;
         let program = ReplayProgram::of_audited(plan, store, first, state.as_ref())
             .map_err(crate::program::failed)?;
-        let owned = OwnedProgram::new(program, folder, start_timeout, secrets.lack());
+        let owned = OwnedProgram::new(program, Some(folder), start_timeout, secrets.lack());
 
         let beginning = match &state {
             Some(file) => Beginning::SignedState { next: file.state.next, missing_from: None },

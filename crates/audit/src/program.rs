@@ -26,7 +26,7 @@ pub(crate) struct OwnedProgram {
     start_timeout: Duration,
     /// What to report if a start lacks its secret.
     no_secret: Error,
-    _folder: TemporaryFolder,
+    _folder: Option<TemporaryFolder>,
 }
 
 pub(crate) struct TemporaryFolder(PathBuf);
@@ -55,26 +55,35 @@ impl OwnedProgram {
         listener: &Listener,
     ) -> Result<Option<Self>, Error> {
         let folder = TemporaryFolder::create()?;
-        let (Some(mut plan), Some(replica)) =
-            (config.program_plan(folder.0.join("program")), config.program())
-        else {
+        let owned = Self::at(folder.0.join("program"), config, store_in(audited), listener)?;
+        Ok(owned.map(|owned| Self { _folder: Some(folder), ..owned }))
+    }
+
+    /// Likewise, but in a private folder that the caller removes.
+    pub(crate) fn at(
+        home: PathBuf,
+        config: &Config,
+        audited: Option<KeptStates>,
+        listener: &Listener,
+    ) -> Result<Option<Self>, Error> {
+        let (Some(mut plan), Some(replica)) = (config.program_plan(home), config.program()) else {
             return Ok(None);
         };
         plan.notices = listener.notice_board(plan.rules().has(Mechanism::Trace));
         let mut program = ReplayProgram::new(plan).map_err(failed)?;
-        let versions = store_in(audited).map(|states| states.versions().clone());
+        let versions = audited.map(|states| states.versions().clone());
         program.follow(replica, versions).map_err(failed)?;
         let secret = config.keys().join("common.key");
         let message =
             format!("the program needs {}, and the secrets of earlier epochs", secret.display());
         let no_secret = Error::failed(AgreedError::NoSecretYet.code(), message)
             .hint("use the configuration and the keys of a replica that has run");
-        Ok(Some(Self::new(program, folder, replica.start_timeout, no_secret)))
+        Ok(Some(Self::new(program, None, replica.start_timeout, no_secret)))
     }
 
     pub(crate) fn new(
         program: ReplayProgram,
-        folder: TemporaryFolder,
+        folder: Option<TemporaryFolder>,
         start_timeout: Duration,
         no_secret: Error,
     ) -> Self {

@@ -121,6 +121,23 @@ impl FreshInstance {
         Ok(instance)
     }
 
+    /// Uses a replica's program, which begins at a copy of that replica's own state.
+    pub(crate) fn of_own_state(owned: OwnedProgram, config: &Config) -> Result<Self, Error> {
+        let policies = config.policies();
+        let rules = configured(Self::call_rules(policies)?, Some(config));
+        let next = owned.program.first_entry();
+        Self::of_backup(owned, Beginning::SignedState { next, missing_from: None }, rules, policies)
+    }
+
+    /// Stops its program at this time, and leaves the files. Fails unless it has executed all.
+    pub(crate) async fn leave_files(&mut self, time: UnixMillis) -> AuditResult<()> {
+        self.finish(&mut WalkSummary::default())?;
+        // A server may wait for its open connections before it exits.
+        self.instance.disconnect();
+        let Some(owned) = &mut self.owned else { return Ok(()) };
+        Ok(owned.program.leave_files(time).await.map_err(failed)?)
+    }
+
     /// Lets a replica's program use the folder's signed states, as a restart would: at once if the
     /// log is pruned, and later if a version is missing.
     pub async fn use_states_of(&mut self, log: &DataFolder, folder: &Path) {

@@ -13,12 +13,14 @@ mod dev;
 mod doctor;
 mod evidence;
 mod explain;
+mod export;
 mod fault;
 mod gate;
 mod groups;
 mod init;
 mod join;
 mod keygen;
+mod logs;
 mod man;
 mod member;
 mod pack;
@@ -56,6 +58,12 @@ pub(crate) enum Command {
     Pack(pack::Pack),
     /// Deploy a new version of the service's program
     Deploy(deploy::Deploy),
+    /// Vote for a command that every instance runs once
+    Exec(deploy::Exec),
+    /// Print the output of the service's program
+    Logs(logs::Logs),
+    /// Write the program's data to a folder, for use without Quorate
+    Export(export::Export),
     /// Propose a change of members, and accept it
     #[command(subcommand)]
     Propose(propose::Propose),
@@ -160,6 +168,9 @@ impl Command {
             Self::Start(command) => command.run(program, console),
             Self::Pack(command) => command.run(console),
             Self::Deploy(command) => command.run(console),
+            Self::Exec(command) => command.run(console),
+            Self::Logs(command) => command.run(console),
+            Self::Export(command) => command.run(console),
             Self::Propose(command) => command.run(console),
             Self::Proposals(command) => command.run(console),
             Self::Accept(command) => command.run(console),

@@ -36,11 +36,18 @@ pub(crate) struct Console {
     /// The first error on standard output. Nothing is written after it, because a result with a gap
     /// could be mistaken for a complete one.
     write_error: Arc<OnceLock<io::Error>>,
+    /// Whether standard output is kept for another program's bytes.
+    are_lines_notes: bool,
 }
 
 impl Console {
     pub(crate) fn new(format: OutputFormat) -> Self {
-        Self { format, write_error: Arc::default() }
+        Self { format, write_error: Arc::default(), are_lines_notes: false }
+    }
+
+    /// Returns a console that writes its lines to standard error.
+    pub(crate) fn with_lines_as_notes(&self) -> Self {
+        Self { are_lines_notes: true, ..self.clone() }
     }
 
     /// Returns whether results are JSON.
@@ -82,6 +89,9 @@ impl Console {
 
     /// Writes one line of text to standard output.
     pub(crate) fn line(&self, text: impl std::fmt::Display) {
+        if self.are_lines_notes {
+            return self.note(text);
+        }
         self.bytes(format!("{text}\n").as_bytes());
     }
 

@@ -5,18 +5,26 @@ use std::{borrow::Cow, fmt, process::ExitCode};
 /// The exit codes that scripts rely on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Exit {
-    Done = 0,
+    Done,
     /// The command failed, or was refused.
-    Failed = 1,
+    Failed,
     /// The command line or a file that it names cannot be used.
-    Usage = 2,
+    Usage,
     /// A response, a proof, a log or a policy did not verify.
-    NotVerified = 3,
+    NotVerified,
+    /// The command of `exec` has ended with this status.
+    Passed(u8),
 }
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        Self::from(match exit {
+            Exit::Done => 0,
+            Exit::Failed => 1,
+            Exit::Usage => 2,
+            Exit::NotVerified => 3,
+            Exit::Passed(status) => status,
+        })
     }
 }
 
@@ -110,7 +118,7 @@ impl From<quorate_audit::finding::Finding> for Failure {
 impl From<Failure> for quorate_audit::finding::AuditError {
     fn from(Failure { exit, code, message, hint }: Failure) -> Self {
         let kind = match exit {
-            Exit::Done | Exit::Failed => quorate_audit::ErrorKind::Failed,
+            Exit::Done | Exit::Failed | Exit::Passed(_) => quorate_audit::ErrorKind::Failed,
             Exit::Usage => quorate_audit::ErrorKind::Usage,
             Exit::NotVerified => quorate_audit::ErrorKind::NotVerified,
         };

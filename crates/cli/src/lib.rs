@@ -57,6 +57,8 @@ mod notices;
 mod operations;
 mod optimisation;
 #[cfg(target_os = "linux")]
+mod output_text;
+#[cfg(target_os = "linux")]
 mod own_member;
 mod policies;
 mod program;

@@ -190,7 +190,7 @@ pub struct RecordedAcceptance {
 }
 
 /// A version of the service's program, which an operator submits to its replica.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewVersion {
     /// The program's command line.
@@ -293,6 +293,23 @@ pub struct StagedVersion {
     /// If `again` is a vote for a checkpoint: the votes so far, or else the last entry before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<crate::DeploymentStatus>,
+    /// If the version has an operators' command: what is known of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<CommandRun>,
+}
+
+/// An operators' command at one replica.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub struct CommandRun {
+    /// The number of its deployment.
+    pub number: u64,
+    /// Its exit status, if it has run here and its output is still there.
+    pub status: Option<u8>,
+    /// The end of that output.
+    pub output: String,
+    /// Whether more came before that.
+    pub is_cut: bool,
 }
 
 /// A rehearsal after which the replica has voted.

@@ -71,8 +71,8 @@ mod well_known;
 
 pub use admission::CLIENT_HOST;
 pub use backend::{
-    Backend, NewAcceptance, NewVersion, RecordedAcceptance, Rehearsal, RemovedFiles, Resource,
-    ResourceBody, StagedVersion, TimedResponse, Timing, UnusedStart, withheld_refusal,
+    Backend, CommandRun, NewAcceptance, NewVersion, RecordedAcceptance, Rehearsal, RemovedFiles,
+    Resource, ResourceBody, StagedVersion, TimedResponse, Timing, UnusedStart, withheld_refusal,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;

@@ -11,6 +11,7 @@
 //! | module | job |
 //! |---|---|
 //! | `running` | starts, watches and stops it; [`Program`] is its handle |
+//! | `output_files` | lists the files with its output |
 //! | [`report`], `system` | warn of its rules, and of changes to the machine's files |
 //! | [`states`] | keeps, offers, fetches, backs up and deletes its data at checkpoints |
 //! | `confinement` | derives a plan's sandbox and variables, and checks the machine |
@@ -42,6 +43,7 @@ pub(crate) mod files;
 mod image_parts;
 mod messages;
 mod notices;
+mod output_files;
 mod owners;
 mod plan;
 mod port;
@@ -70,6 +72,7 @@ pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use files::{FilesError, check_implied_folder, remove_written};
 pub use image_parts::FURTHER_FOLDER;
 pub use notices::{CALLS_UNDETECTED, MissingPorts, Notice, NoticeBoard, OUTSIDE_CALL};
+pub use output_files::OutputFiles;
 pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};
 pub use port::Port;
 pub use rules::{
@@ -77,12 +80,17 @@ pub use rules::{
     dumps::DumpRules,
     further::FurtherImage,
     mechanism::Mechanism,
+    one_off::OneOff,
     preamble::{ProfileError, ProgramCommand},
     profile::Profile,
     volumes::ImageRules,
 };
 pub(crate) use running::{ClockView, Pace, Timeline, VersionRules};
-pub use running::{Program, SETTLE_FACTOR, output::ProgramOutput};
+pub use running::{
+    Program, SETTLE_FACTOR,
+    one_off::OneOffResult,
+    output::{ProgramOutput, rotated_path},
+};
 pub use sandbox::{
     KernelFeatures, POSTGRES_SOCKETS,
     guard::{GUARD_COMMAND, guarded_command, run_program},

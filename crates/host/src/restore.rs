@@ -424,6 +424,9 @@ impl<D: Disk> Restorer<D> {
         replay.run().await?;
         if was_lost {
             self.tracker.on_restore_matched();
+            if let Some(program) = self.kind.program().filter(|program| program.was_called()) {
+                program.process.note_replayed();
+            }
         }
         self.review.matched();
         if let InstanceKind::External(external) = &mut self.kind {

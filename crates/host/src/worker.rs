@@ -4,6 +4,7 @@ mod call_queue;
 
 use crate::{
     CallHistory, DiskMargin, InstanceMetrics, ResetMethod,
+    program::Program,
     restore::{AnswerCallback, HostParts, Restorer},
     status::state_loss::StateLoss,
 };
@@ -14,7 +15,7 @@ use quorate_replica::{
     instance::{Hint, is_last_call_unanswered},
 };
 use quorate_types::{Call, Slot};
-use std::{io, sync::Arc, thread, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 use tokio::{
     runtime::Builder,
     sync::mpsc::{self, Sender},
@@ -62,7 +63,7 @@ impl Host {
         let restorer = Restorer::new(parts, Arc::clone(&metrics));
         let backoff = RestoreBackoff::default();
         let worker = Worker { queue, restorer, history, backoff, metrics: Arc::clone(&metrics) };
-        let builder = thread::Builder::new().name("instance".into());
+        let builder = Program::thread("instance");
         builder.spawn(move || runtime.block_on(worker.run()))?;
         Ok(Self { work, on_answers, metrics })
     }

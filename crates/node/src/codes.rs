@@ -419,6 +419,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          waits for the next request. A checkpoint ends this. If the program keeps all its state \
          in files, use `--checkpoint-entries N` with `quorate deploy`. With an interval, the \
          status says why the checkpoint is held.";
+    "export-failed":
+        "`quorate export` replays this member's log from its last checkpoint, and gives no result \
+         unless every response matches and the program saves. Try another member. Otherwise stop \
+         the replica, and follow \"Rescue the data\" in docs/repair/program.md.";
     "program-go-unedited":
         "The mechanism `go` edits only executables of Go 1.22 to 1.26 whose runtime has the usual \
          machine code. Another one runs unchanged, so the order of its maps differs between \

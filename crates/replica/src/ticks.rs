@@ -22,6 +22,8 @@ pub const EARLY: u16 = 425;
 
 const MARK: [u8; 8] = *b"tick/1\0\0";
 
+const COMMAND_MARK: [u8; 8] = *b"exec/1\0\0";
+
 /// How long a program must have had no call.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 
@@ -33,9 +35,25 @@ const TURN: Duration = Duration::from_secs(1);
 
 /// Returns a tick. It keeps half of this salt.
 #[must_use]
-pub fn tick(mut salt: Salt) -> Request {
-    salt.0[..MARK.len()].copy_from_slice(&MARK);
+pub fn tick(salt: Salt) -> Request {
+    marked(MARK, salt)
+}
+
+/// Returns the probe that keeps the effect of an operators' command. The program gets it.
+#[must_use]
+pub fn probe_after_command(salt: Salt) -> Request {
+    marked(COMMAND_MARK, salt)
+}
+
+fn marked(mark: [u8; 8], mut salt: Salt) -> Request {
+    salt.0[..mark.len()].copy_from_slice(&mark);
     probe(salt)
+}
+
+/// Whether a probe counts as a request for erasure, because a timer or a command can delete a row.
+#[must_use]
+pub fn may_delete_data(probe: &Request) -> bool {
+    [MARK, COMMAND_MARK].iter().any(|mark| probe.salt.0.starts_with(mark))
 }
 
 /// Whether this is a tick.

@@ -45,15 +45,16 @@ const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching statu
                            agreed body_rules json route listener epochs text";
 
 /// The modules of `host::program`, likewise.
-const PROGRAM_LAYERS: &str = "running report system states confinement versions store_folder plan \
-                              address port error sandbox tracer clock_file preload request_starts \
-                              timer_file messages image_parts owners exceptions rules subnet \
-                              notices threads descendants exits process_status files edition";
+const PROGRAM_LAYERS: &str = "running output_files report system states confinement versions \
+                              store_folder plan address port error sandbox tracer clock_file \
+                              preload request_starts timer_file messages image_parts owners \
+                              exceptions rules subnet notices threads descendants exits \
+                              process_status files edition";
 
 /// The modules of `audit`, likewise.
-const AUDIT_LAYERS: &str = "archive outsider walk upstream shortcut program differences tiles \
-                            source folder sequencer summary exchanges signatures replay since \
-                            evidence finding backup overlay files events error Listener \
+const AUDIT_LAYERS: &str = "archive outsider export walk upstream shortcut program differences \
+                            tiles source folder sequencer summary exchanges signatures replay \
+                            since evidence finding backup overlay files events error Listener \
                             Event Error ErrorKind";
 
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the

@@ -1,6 +1,7 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
 mod checkpoint;
+mod exec;
 mod handed;
 mod hints;
 mod proposal;
@@ -8,6 +9,8 @@ mod rehearsal;
 mod rollout;
 mod rules;
 mod sequencer;
+
+pub(super) use exec::Exec;
 
 use crate::{
     Console, Exit, Failure,

@@ -2,6 +2,7 @@
 
 mod accepting;
 mod checkpoints;
+mod commands;
 mod compose;
 mod dumps;
 mod fetching;

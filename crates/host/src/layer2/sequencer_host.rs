@@ -28,7 +28,7 @@ use quorate_rollup::{
     units::Position,
 };
 use quorate_types::{Call, Digest, Index, Response, UnixMillis};
-use std::{io, path::PathBuf, pin::pin, sync::Arc, thread, time::Duration};
+use std::{io, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     runtime::Builder,
     sync::{
@@ -113,7 +113,7 @@ impl SequencerHost {
             saving: SaveAttempts::default(),
             checks: FileChecks::new(states.clone()),
         };
-        thread::Builder::new().name("instance".into()).spawn(move || {
+        Program::thread("instance").spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
                     () = serve(&mut instance, queue, &*on_event) => {}

@@ -197,6 +197,8 @@ table! {
     forgets_ended_images: Edition(5),
     /// Whether its timers make up the turns of a pause, and its replica answers ticks.
     makes_up_turns: Edition(5),
+    /// Whether it can have an operators' command.
+    runs_commands: Edition(5),
 }
 
 impl Behaviour {

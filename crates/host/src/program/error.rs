@@ -82,6 +82,29 @@ pub enum ProgramError {
         /// The last lines of its output.
         output: String,
     },
+    /// The command of `quorate exec` has not exited in time.
+    #[error(
+        "the command of `quorate exec` still runs after {} s, and has changed nothing; raise \
+         save_timeout_ms in [copy], or give it up with `quorate exec -- true`{}",
+        .after.as_secs(),
+        quote_output(.output)
+    )]
+    OneOffRunning {
+        /// How long the replica waited.
+        after: Duration,
+        /// The last lines of its output.
+        output: String,
+    },
+    /// That command was killed.
+    #[error(
+        "the command of `quorate exec` was killed, and has changed nothing; if that happens at \
+         most members, give it up with `quorate exec -- true`{}",
+        quote_output(.output)
+    )]
+    OneOffLost {
+        /// The last lines of its output.
+        output: String,
+    },
     /// An image without ports has not finished its start.
     #[error(
         "the worker `{command}` has not started, because it still works after {} s; \
@@ -205,11 +228,15 @@ impl ProgramError {
             Self::Missing { .. } | Self::NoNetwork(_) => "program-mechanism-missing",
             Self::FewDescriptors(_) => "descriptors-few",
             Self::Start { .. } => "program-start",
-            Self::Ended { .. } | Self::JobFailed { .. } | Self::NetworkLost => "program-ended",
+            Self::Ended { .. }
+            | Self::JobFailed { .. }
+            | Self::OneOffLost { .. }
+            | Self::NetworkLost => "program-ended",
             Self::Script { .. } => "dump-failed",
             Self::NotListening { .. }
             | Self::PortsClosed { .. }
             | Self::JobRunning { .. }
+            | Self::OneOffRunning { .. }
             | Self::NotResting { .. } => "program-not-listening",
             Self::NotReady { .. } => "program-not-ready",
         }

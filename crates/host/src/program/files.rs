@@ -11,6 +11,7 @@
 //! HOME/with/NAME/   the same for a further image
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
+//! HOME/output.exec.log   that of the last command of `quorate exec`
 //! HOME/emptied-at   when an erasure last emptied that output
 //! HOME/opened       the machine's files that it uses; written by the tracer
 //! HOME/lock         locked by the guard while any of its processes runs
@@ -215,6 +216,14 @@ pub(super) fn further(home: &Path) -> PathBuf {
 
 pub(super) fn log(home: &Path) -> PathBuf {
     home.join("output.log")
+}
+
+pub(super) fn further_log(home: &Path, name: &str) -> PathBuf {
+    home.join(format!("output-{name}.log"))
+}
+
+pub(super) fn one_off_log(home: &Path) -> PathBuf {
+    home.join("output.exec.log")
 }
 
 pub(super) fn opened(home: &Path) -> PathBuf {

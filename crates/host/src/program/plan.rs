@@ -3,7 +3,7 @@
 pub(super) mod readiness;
 
 use super::{
-    DumpRules, Mechanism, NoticeBoard, Profile, ProgramCommand,
+    DumpRules, Mechanism, NoticeBoard, OneOff, Profile, ProgramCommand,
     exceptions::{Author, SandboxExceptions},
     files::file_times::{DatingRules, FileTimes},
     rules::mechanism::AGREED_HOME,
@@ -183,4 +183,6 @@ pub struct InheritedFiles {
     pub(crate) spare: Option<PathBuf>,
     /// If the files are a dump, the scripts that load it.
     pub(crate) loaders: Option<DumpRules>,
+    /// The version's command, unless the files show its effect already.
+    pub(crate) once: Option<OneOff>,
 }

@@ -6,6 +6,7 @@ pub(crate) mod dumps;
 pub(super) mod further;
 pub(super) mod mechanism;
 mod names;
+pub(super) mod one_off;
 pub(super) mod preamble;
 pub(crate) mod profile;
 pub(super) mod user;

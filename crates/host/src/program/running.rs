@@ -5,6 +5,7 @@ mod diagnosis;
 mod further;
 mod idle;
 mod jobs;
+pub(super) mod one_off;
 pub(super) mod output;
 mod part;
 mod port_watch;
@@ -193,6 +194,11 @@ impl Program {
         Self { is_worker: true, ..Self::new(plan) }
     }
 
+    /// Returns a thread that starts programs. Unoptimised, their futures need a large stack.
+    pub(crate) fn thread(name: &str) -> std::thread::Builder {
+        std::thread::Builder::new().name(name.to_owned()).stack_size(16 << 20)
+    }
+
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
     pub async fn restart(&mut self) -> Result<InstanceAddress, ProgramError> {
         let port = self.launch().await?;
@@ -204,30 +210,54 @@ impl Program {
     pub(crate) async fn launch(&mut self) -> Result<u16, ProgramError> {
         let parts = self.prepare(false).await?;
         self.load_dump(&parts).await?;
-        let launched = self.launch_parts(parts).await;
+        // Every caller's future would have its size.
+        let launched = Box::pin(self.launch_parts(parts)).await;
         if launched.is_err() {
             self.stop().await;
         }
         launched
     }
 
-    async fn launch_parts(&mut self, parts: Vec<Part>) -> Result<u16, ProgramError> {
+    /// Fills the program's folder as a start would, but starts only the scripts that load a dump.
+    pub(crate) async fn fill_folder(&mut self) -> Result<(), ProgramError> {
+        let parts = self.prepare(true).await?;
+        self.load_dump(&parts).await
+    }
+
+    async fn launch_parts(&mut self, mut parts: Vec<Part>) -> Result<u16, ProgramError> {
         let rules = self.plan.rules();
         let secret = self.plan.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let version_rules =
             VersionRules::of(rules, secret).map_err(|reason| self.plan.start_error(&reason))?;
         self.wiring = Wiring::start(&self.plan, &parts).await?;
+        let once = self.plan.inherits.as_ref().and_then(|inherits| inherits.once.clone());
+        if let Some(once) = &once {
+            let host = parts.iter().find(|part| part.name == once.image);
+            let host = host.ok_or_else(|| self.plan.start_error(&"its command has no image"))?;
+            parts.push(host.with_one_off(once.words.clone()));
+        }
         // All folders are checked before any process runs.
         let prepare_all = |_plan: &ProgramPlan| parts.into_iter().map(Part::prepare).collect();
         let mut prepared: Vec<PreparedPart> = self.in_background(prepare_all).await?;
         self.timeline = self.plan.timeline(&self.wiring).await;
         prepared.iter_mut().for_each(|part| part.timeline.clone_from(&self.timeline));
+        let one_off = once.and_then(|once| Some((once, prepared.pop()?)));
         let earlier = prepared.iter().take_while(|image| image.part.is_further()).count();
         let later = prepared.split_off(prepared.len().min(earlier + 1));
-        let own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
+        let mut own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
         let file_times = self.plan.watch_times(self.plan.start_time());
         for image in prepared {
             self.further.start(image, &mut self.wiring).await?;
+        }
+        if let Some((once, prepared)) = one_off {
+            let ended = one_off::run(&once, prepared, &self.wiring).await;
+            // The end of a database explains that of its client.
+            self.wiring.try_wait().or_else(|| self.further.try_wait()).map_or(ended, Err)?;
+            if own.part.image.is_none() {
+                // The command has had the same folder.
+                own = self.in_background(|_plan| own.part.prepare()).await?;
+                own.timeline.clone_from(&self.timeline);
+            }
         }
         self.further.mark_program();
         let wiring = self.wiring.of_part(&own.part, self.is_worker)?;
@@ -417,6 +447,14 @@ impl Program {
         if let Some(running) = &mut self.running {
             self.further.tell_tracers(message).await;
             running.own.tell_tracer(message).await;
+        }
+    }
+
+    /// Says in each image's output that a replay has ended.
+    pub(crate) fn note_replayed(&self) {
+        let own = self.running.iter().map(|running| &running.own);
+        for part in own.chain(self.further.parts()) {
+            output::append(&part.log, "\n(quorate has replayed the log)\n");
         }
     }
 

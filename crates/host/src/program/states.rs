@@ -57,6 +57,7 @@ mod bug;
 mod damage;
 mod dropped;
 mod dumps;
+mod export;
 pub(super) mod folder;
 mod hashes;
 mod install;
@@ -76,6 +77,7 @@ pub use backup::{CopiedVersions, OpenState, StateFile};
 pub(crate) use dropped::StrandedFiles;
 pub use dropped::{CarriedFiles, DataPaths, DroppedFiles};
 pub use dumps::DumpCause;
+pub use export::ExportFolder;
 pub use quorate_replica::checkpoints::PackedState;
 pub(crate) use scratch::ScratchFiles;
 pub use start::LastSwitch;
@@ -171,6 +173,8 @@ impl KeptStates {
     /// starts, before it fetches anything.
     pub(crate) fn remove_unfinished(&self) {
         self.store.remove_unfinished();
+        // The next export or erasure tries again.
+        let _ = self.path().parent().map(ExportFolder::remove_leftover);
         // The next dump removes a leftover.
         let _ = self.drop_pending_dump();
     }

@@ -27,6 +27,7 @@ mod first;
 pub(super) mod image;
 mod inputs;
 pub(super) mod linked;
+mod one_off;
 mod pieces;
 mod rollback;
 pub(super) mod root;

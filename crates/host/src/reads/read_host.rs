@@ -23,7 +23,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    thread,
     time::Duration,
 };
 use tokio::{
@@ -93,9 +92,7 @@ impl ReadHost {
             call_timeout: rules.call_timeout,
         };
         let follower = Follower { history, rules, routes, first, jobs, dropped_size: 0, is_ready };
-        thread::Builder::new()
-            .name("read-instance".into())
-            .spawn(move || runtime.block_on(follower.run()))?;
+        Program::thread("read-instance").spawn(move || runtime.block_on(follower.run()))?;
         Ok(host)
     }
 

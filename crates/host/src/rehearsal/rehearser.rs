@@ -12,7 +12,7 @@ use quorate_ledger::Disk;
 use quorate_replica::instance::CallLog as _;
 use quorate_system::locked;
 use quorate_types::{Digest, Index};
-use std::{sync::Arc, thread};
+use std::sync::Arc;
 use tokio::{
     runtime::Builder,
     sync::{Mutex, Notify, oneshot, watch},
@@ -177,7 +177,7 @@ impl<D: Disk> Rehearser<D> {
             let _ = sender.send(verdict);
         };
         // If no thread starts, the sender is dropped.
-        let _ = thread::Builder::new().name("rehearsal".into()).spawn(work);
+        let _ = crate::program::Program::thread("rehearsal").spawn(work);
         receiver.await.unwrap_or_else(|_| Verdict::Untested("its thread has failed".to_owned()))
     }
 }

@@ -145,6 +145,7 @@ fn blame(error: &ProgramError, is_timeout_evidence: bool, program: &Program) -> 
         ProgramError::NotListening { .. }
         | ProgramError::PortsClosed { .. }
         | ProgramError::JobRunning { .. }
+        | ProgramError::OneOffRunning { .. }
         | ProgramError::NotResting { .. }
         | ProgramError::NotReady { .. } => is_timeout_evidence,
         _ => false,

@@ -5,7 +5,7 @@ use crate::program::InstanceAddress;
 use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
     program::{
-        FilesError, Program, ProgramPlan,
+        Author, FilesError, Program, ProgramPlan,
         states::{KeptStates, NextState, OpenState, StartPoint, StateFile, kept_layer::KeptLayer},
         versions::ProgramVersions,
     },
@@ -266,6 +266,33 @@ impl ReplayProgram {
         let state = NextState { next, time, version, layer, dump };
         self.states.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;
         self.move_to_newest_state()
+    }
+
+    /// Returns the first entry that its state does not replace.
+    pub fn first_entry(&self) -> Index {
+        self.start.next
+    }
+
+    /// Keeps the program from every other process, if its version can do without them.
+    pub fn seal(&mut self) {
+        let rules = self.states.versions().rules_of(&self.start.version).unwrap_or_default();
+        if rules.can_be_sealed() && rules.why_not_sealed().is_none() {
+            self.plan.author = Author::Rehearser;
+        }
+    }
+
+    /// Stops the program, so that its folder has all data, and no dump.
+    pub async fn leave_files(&mut self, time: UnixMillis) -> Result<(), InstanceProblem> {
+        let version = self.start.version;
+        if let Some(mut process) = self.process.take() {
+            let disk = DiskMargin::new(&self.plan.home, 0);
+            let mut saving = SaveAttempts::default();
+            let saved = saving.stop(&mut process, version, time, ("the log's end", &disk)).await;
+            return saved.map_err(problem_of_tool);
+        }
+        let plan = self.states.plan(&self.start, &self.plan);
+        let plan = plan.ok_or_else(|| StateLoss::MissingVersion(version).problem())?;
+        Program::new(plan).fill_folder().await.map_err(|error| StateLoss::Program(error).problem())
     }
 
     /// Returns the folder of the last checkpoint.

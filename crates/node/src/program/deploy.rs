@@ -6,6 +6,7 @@ mod calls;
 mod checkpoint;
 mod decision;
 mod dropped;
+mod one_off;
 mod own_acceptance;
 mod rehearsal;
 mod start;
@@ -21,7 +22,7 @@ use quorate_gateway::{Audience, NewVersion, RemovedFiles, StagedVersion, UnusedS
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{
-        DumpScript, EnvFile, Profile, ProfileChange, ProgramError, ProgramPlan,
+        DumpScript, EnvFile, OneOff, Profile, ProfileChange, ProgramError, ProgramPlan,
         states::KeptStates,
         versions::{Hints, ProgramVersions},
     },
@@ -61,6 +62,15 @@ pub(crate) fn is_signed_by(version: &NewVersion, key: &PublicKey, origin: &str) 
 pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refusal> {
     let (change, line) = ProfileChange::split(&new.run)
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
+    if change.once.is_some() {
+        let only_once = ProfileChange { once: change.once, ..ProfileChange::default() };
+        let is_alone = new.run == only_once.join("") && new.again.is_none();
+        if is_alone && !has_layer2 {
+            return Ok(());
+        }
+        let detail = "`exec` takes no other setting, and no chain with layer 2";
+        return Err(Refusal::new(400, "deploy-malformed", detail));
+    }
     let rules = change.named();
     if has_layer2 && rules.checkpoint_entries.is_some() {
         let detail = "with layer 2, the policy fixes the interval; omit --checkpoint-entries";
@@ -161,6 +171,10 @@ pub(crate) async fn store(
     added.await?.map_err(refusal)
 }
 
+fn one_off_in(new: &NewVersion) -> Option<OneOff> {
+    ProfileChange::split(&new.run).ok()?.0.once
+}
+
 fn outdated() -> Refusal {
     Refusal::new(409, "deploy-outdated", "another deployment was decided meanwhile; try again")
 }
@@ -181,26 +195,36 @@ impl Node {
         sender: Audience,
     ) -> Result<StagedVersion, Refusal> {
         let plan = self.check_version(&new, sender)?;
-        match self.ask_for_checkpoint(plan, &new).await? {
-            Some(staged) => Ok(staged),
-            None => self.stage_version(plan, new).await,
+        if let Some(staged) = self.ask_for_checkpoint(plan, &new).await? {
+            return Ok(staged);
         }
+        let (version, mut staged) = self.stage_version(plan, &new).await?;
+        if one_off_in(&new).is_some() {
+            staged.command = Some(self.describe_one_off(plan, version, new.accept).await?);
+        }
+        Ok(staged)
     }
 
     async fn stage_version(
         &self,
         plan: &ProgramPlan,
-        new: NewVersion,
-    ) -> Result<StagedVersion, Refusal> {
+        new: &NewVersion,
+    ) -> Result<(Digest, StagedVersion), Refusal> {
         let awaited = self.status.instance().and_then(|instance| {
             instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
         });
         let current = self.status.instance().and_then(|instance| instance.version());
-        let decided = current.into_iter().chain(self.deployments().version).collect();
+        let Deployments { version: last, count, .. } = self.deployments();
         let versions = ProgramVersions::beside(&plan.home);
         let voter = (self.config.me(), self.config.committee());
         let accepted = accepted_by_correct_member(&self.deployments(), voter);
-        let (version, is_new) = store(versions.clone(), new.clone(), decided, accepted).await?;
+        let (version, is_new) = if let Some(once) = one_off_in(new) {
+            let versions = versions.clone();
+            blocking(move || one_off::store(&versions, (last.or(current), count), once)).await??
+        } else {
+            let decided = current.into_iter().chain(last).collect();
+            store(versions.clone(), new.clone(), decided, accepted).await?
+        };
 
         let deployments = &self.deployments();
         let own = OwnAcceptance::find(&self.config.data(), self.config.me(), deployments);
@@ -227,13 +251,13 @@ impl Node {
         };
         let accepted = match action {
             Action::Refuse(refusal) => return Err(refusal),
-            Action::Store | Action::Nothing => return Ok(staged),
+            Action::Store | Action::Nothing => return Ok((version, staged)),
             Action::Withdraw => deploy::withdrawal(self.config.me()),
             Action::Vote => {
-                let checked = self.check_vote(plan, version, &new, deployments, &mut staged).await;
+                let checked = self.check_vote(plan, version, new, deployments, &mut staged).await;
                 if self.deployments().version == Some(version) {
                     // The other operators were faster.
-                    return Ok(StagedVersion { is_running: true, ..staged });
+                    return Ok((version, StagedVersion { is_running: true, ..staged }));
                 }
                 checked.and(Ok(version))?
             }
@@ -242,7 +266,7 @@ impl Node {
             let serial = own.map_or(0, |own| own.serial.saturating_add(1)).max(wall_clock().0);
             self.order_version(accepted, deployments.count.saturating_add(1), serial).await?;
         }
-        Ok(staged)
+        Ok((version, staged))
     }
 
     /// Checks a switch, and rehearses it before a vote. Notes the findings in `staged`.

@@ -26,6 +26,7 @@ use crate::{peers::checkpoints::Checkpoints, storage::log_writer::LogWriter};
 use erasure::{Deadline, Overdue};
 use limits::{KeepLimits, Needed};
 use quorate_config::Config;
+use quorate_host::program::states::ExportFolder;
 use quorate_ledger::{
     DiskError, FileDisk, LogError, LogReader,
     archive::{self, ArchiveError, ArchiveReader},
@@ -183,6 +184,9 @@ impl Pruner {
         let deadline = self.deadline.as_ref()?;
         if let Err(error) = outputs::expire(&self.data, deadline.age, wall_clock()) {
             warn!("cannot empty the program's output: {error}");
+        }
+        if let Err(error) = ExportFolder::remove_leftover(&self.data) {
+            warn!("cannot remove what an export has left: {error}");
         }
         let checkpoints = self.epoch.borrow().checkpoints.clone()?;
         let error = checkpoints.erase_before(pruned).err()?;

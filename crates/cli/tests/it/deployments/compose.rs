@@ -122,6 +122,23 @@ fn services_start_in_order_share_volumes_and_keep_them_in_a_packed_version() {
     let files = "cat /log/starts /media/upload /media/logo /media/conf/site /run/*; echo $KEY";
     assert_eq!(fixture.shell(files), "migrate,worker,migrate,worker,photoredtwo\n");
 
+    // A command has the variables, volumes and network of its service, which may be running.
+    let exec = |options: &str, line: &str| {
+        let words = format!("exec --url {} {options} sh -c", gateway(&fixture.ready, 0));
+        fixture.user.run(&Vec::from_iter(words.split(' ').chain([line]))).exits(0).stdout
+    };
+    assert_eq!(
+        exec("--in=db --discard=/", "box localhost && echo $POSTGRES_PASSWORD"),
+        "hidden-two\n"
+    );
+    assert_eq!(
+        exec("--in=web", "box store && printf s >>/media/upload; cat /media/conf/site"),
+        "red"
+    );
+    assert_eq!(fixture.exported("data", "quorate/.volumes/media/upload"), "photos");
+    let logs = fixture.user.line("logs --config=cluster/r0/quorate.toml").exits(0).stdout;
+    assert!(["db | ", "migrate | ", "web | "].iter().all(|name| logs.contains(name)), "{logs}");
+
     // A replica that has lost its disk fetches the state and the bundle.
     fixture.wait_until_serving();
     fs::rename(fixture.data(3), fixture.user.path("lost")).unwrap();

@@ -56,6 +56,8 @@ fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_
     let first = fixture.signed(0);
     fixture.user.run(&["deploy", "--again", &gateway(&fixture.ready, 0)]).exits(0);
     wait_for("a dump without a client's call", || fixture.signed(0) > first);
+    wait_for("the other's dump", || fixture.signed(1) > first);
+    assert!(fixture.exported("loaded", "{}").contains("assam"));
     let audit =
         ["audit", "cluster/r0", "--config=cluster/r0/quorate.toml", "--policy=cluster/policy.txt"];
     fixture.user.run(&audit).exits(0);

@@ -3,6 +3,7 @@
 use super::{
     dumps::DumpRules,
     further::FurtherImage,
+    one_off::OneOff,
     preamble::{self, ProfileError, is_default},
     profile::Profile,
 };
@@ -133,6 +134,9 @@ pub struct ProfileChange {
     /// Has no effect. Only a copy of the running version changes it.
     #[serde(skip_serializing_if = "is_default")]
     pub again: Option<bool>,
+    /// Asks for a copy of the running version with this command. No other version inherits one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub once: Option<OneOff>,
 }
 
 impl ProfileChange {
@@ -290,6 +294,7 @@ impl Profile {
             image,
             with,
             dump,
+            once: None,
             ..self
         });
         if !next.has(Mechanism::Trace) && change.own_ports == Change::Keep {

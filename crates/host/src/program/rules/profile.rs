@@ -8,6 +8,7 @@ use super::{
     dumps::DumpRules,
     further::FurtherImage,
     mechanism::AGREED_PORT,
+    one_off::OneOff,
     preamble::{self, ProfileError, is_default},
 };
 use crate::{
@@ -74,6 +75,9 @@ pub struct Profile {
     /// Gives the same program another hash, so that deploying it is a checkpoint.
     #[serde(skip_serializing_if = "is_default")]
     pub again: Option<bool>,
+    /// The command that runs before the program, until this version has had a call.
+    #[serde(skip_serializing_if = "is_default")]
+    pub once: Option<OneOff>,
 }
 
 impl Profile {
@@ -94,6 +98,7 @@ impl Profile {
         with: Vec::new(),
         dump: None,
         again: None,
+        once: None,
     };
 
     /// The oldest edition that a new chain or a deployment may ask for: the previous release's.
@@ -173,6 +178,7 @@ impl Profile {
         self.image.iter().try_for_each(ImageRules::check)?;
         self.check_further()?;
         self.dump.iter().try_for_each(|dump| dump.check(&self.further_names()))?;
+        self.once.iter().try_for_each(|once| once.check(self))?;
         let ports = &self.own_ports;
         if ports.is_empty() {
             return Ok(());

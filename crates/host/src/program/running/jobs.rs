@@ -1,13 +1,34 @@
 //! Runs a service that is meant to exit, such as a migration, in its instance's network and time.
 
-use super::{part::PreparedPart, timeline::with_timers, wiring::Wiring};
+use super::{
+    part::{PreparedPart, RunningPart},
+    timeline::with_timers,
+    wiring::Wiring,
+};
 use crate::program::{ProgramError, sandbox::stop::Stopped};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use std::time::Duration;
 use tokio::time::timeout;
 
-/// Fails unless the job exits with 0 within its start time. Its processes end with this future.
+/// Fails unless the job exits with 0 within its start time.
 pub(super) async fn run(prepared: PreparedPart, wiring: &Wiring) -> Result<(), ProgramError> {
     let limit = prepared.part.plan.start_timeout;
+    let (is_in_time, job) = run_to_end(prepared, wiring, limit).await?;
+    let (stopped, output) = job.outcome();
+    let command = job.command.clone();
+    match stopped {
+        _ if !is_in_time => Err(ProgramError::JobRunning { command, after: limit, output }),
+        Stopped::Clean => Ok(()),
+        _ => Err(ProgramError::JobFailed { command, output }),
+    }
+}
+
+/// Returns whether the job has exited within the limit. Its processes end with this future.
+pub(super) async fn run_to_end(
+    prepared: PreparedPart,
+    wiring: &Wiring,
+    limit: Duration,
+) -> Result<(bool, RunningPart), ProgramError> {
     let timeline = prepared.timeline.clone();
     let own_wiring = wiring.of_part(&prepared.part, false)?;
     let mut job = prepared.start(own_wiring, false).await?;
@@ -19,13 +40,7 @@ pub(super) async fn run(prepared: PreparedPart, wiring: &Wiring) -> Result<(), P
     if let Some(timeline) = timeline {
         timeline.lock().await.on_last_ended();
     }
-    let (stopped, output) = job.outcome();
-    let command = job.command.clone();
-    match ended {
-        Ok(()) if stopped == Stopped::Clean => Ok(()),
-        Ok(()) => Err(ProgramError::JobFailed { command, output }),
-        Err(_elapsed) => Err(ProgramError::JobRunning { command, after: limit, output }),
-    }
+    Ok((ended.is_ok(), job))
 }
 
 fn has_not_exited(child: Pid) -> bool {

@@ -187,7 +187,14 @@ impl LogFile {
     }
 }
 
-fn rotated_path(path: &Path) -> PathBuf {
+/// Adds the replica's own text to an output file.
+pub(super) fn append(path: &Path, text: &str) {
+    LogFile::open(path.to_owned()).write(text.as_bytes());
+}
+
+/// Returns the file with the output before that in this one.
+#[must_use]
+pub fn rotated_path(path: &Path) -> PathBuf {
     path.with_extension("log.before")
 }
 

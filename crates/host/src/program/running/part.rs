@@ -2,7 +2,7 @@
 
 use super::{
     idle,
-    output::ProgramOutput,
+    output::{self, ProgramOutput},
     timeline::{Timeline, with_timers},
     wiring::PartWiring,
 };
@@ -57,6 +57,9 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The name of a running script among the modules, which are read-only.
 const SCRIPT_FILE: &str = "dump";
 
+/// No image can have this name.
+const ONE_OFF_FOLDER: &str = ".exec";
+
 /// What runs in one sandbox.
 #[derive(Clone, Debug)]
 pub(super) struct Part {
@@ -71,8 +74,16 @@ pub(super) struct Part {
     /// The folder of the whole program.
     program_home: PathBuf,
     variables: BTreeMap<String, String>,
-    /// The script that runs instead of its command, and its argument.
-    script: Option<(DumpScript, &'static str)>,
+    /// What runs instead of its own command.
+    task: Option<Task>,
+}
+
+#[derive(Clone, Debug)]
+enum Task {
+    /// A dump script, and its argument.
+    Script(DumpScript, &'static str),
+    /// The words of an operators' command.
+    OneOff(Vec<String>),
 }
 
 /// A part whose folders were checked. Until it starts, only its shared volumes may change.
@@ -95,6 +106,7 @@ pub(super) struct RunningPart {
     pub(super) output: ProgramOutput,
     pub(super) is_traced: bool,
     lock: PathBuf,
+    pub(super) log: PathBuf,
     /// A timeline takes it.
     pub(super) clock_file: Option<ClockFile>,
     timeline: Option<Timeline>,
@@ -115,7 +127,7 @@ impl Part {
             has_named_ports: false,
             program_home: plan.home.clone(),
             variables,
-            script: None,
+            task: None,
         };
         let part_of = |FurtherStart { name, command, image, ports }| Self {
             plan: plan.of_further(&name, command),
@@ -145,7 +157,7 @@ impl Part {
 
     /// Whether it is meant to exit.
     pub(super) fn runs_once(&self) -> bool {
-        self.script.is_some() || self.service().is_some_and(|service| service.is_job)
+        self.task.is_some() || self.service().is_some_and(|service| service.is_job)
     }
 
     /// Returns the ports on which it listens in a network of its own. The first gets requests.
@@ -173,9 +185,11 @@ impl Part {
         !self.is_further() || folder.symlink_metadata().is_ok()
     }
 
-    fn log(&self) -> PathBuf {
-        if self.is_further() {
-            self.program_home.join(format!("output-{}.log", self.name))
+    pub(super) fn log(&self) -> PathBuf {
+        if self.is_one_off() {
+            files::one_off_log(&self.program_home)
+        } else if self.is_further() {
+            files::further_log(&self.program_home, &self.name)
         } else {
             files::log(&self.program_home)
         }
@@ -191,13 +205,36 @@ impl Part {
         if let Some(image) = part.image.as_mut().filter(|image| image.service.is_some()) {
             image.add_missing_account();
         }
-        Self { script: Some((script, verb)), ..part }
+        Self { task: Some(Task::Script(script, verb)), ..part }
+    }
+
+    /// Returns the run of an operators' command in this part's place, with a seed of its own. An
+    /// image may be running, so the command gets another private folder.
+    pub(super) fn with_one_off(&self, words: Vec<String>) -> Self {
+        let mut part = self.clone();
+        if let Some(agreed) = &mut part.plan.agreed {
+            agreed.start_seed += " exec";
+        }
+        part.plan.system = None;
+        if part.image.is_some() {
+            part.plan.home = files::further(&self.program_home).join(ONE_OFF_FOLDER);
+            part.plan.closed.push(self.program_home.clone());
+        }
+        Self { task: Some(Task::OneOff(words)), ..part }
+    }
+
+    fn is_one_off(&self) -> bool {
+        matches!(self.task, Some(Task::OneOff(_)))
     }
 
     /// Checks and fills its volumes, and writes the files that it may only read.
     pub(super) fn prepare(mut self) -> Result<PreparedPart, ProgramError> {
         let plan = &self.plan;
-        if self.is_further() {
+        if self.is_one_off() && self.image.is_some() {
+            let state = self.is_further().then(|| further::folder_of(&self.name));
+            further::create_private(&plan.home, &state.unwrap_or_default())
+                .map_err(FilesError::at(&plan.home))?;
+        } else if self.is_further() {
             further::create_folders(&self.program_home, &self.name, plan.start_time())?;
         } else if !plan.rules().with.is_empty() {
             further::create_parent(&self.program_home, plan.start_time())?;
@@ -211,9 +248,9 @@ impl Part {
                 last_files != plan.files.as_deref(),
             )?;
         }
-        let script_words = self.script_words();
+        let task_words = self.task_words();
         let own_command = self.image.as_ref().map(|image| quote_all(&image.command.words));
-        let line = match (&mut self.image, script_words) {
+        let line = match (&mut self.image, task_words) {
             (Some(image), words) => {
                 image.command.words = words.unwrap_or(std::mem::take(&mut image.command.words));
                 String::new()
@@ -222,7 +259,7 @@ impl Part {
             (None, None) => plan.line().to_owned(),
         };
         let mut command = plan.load_modules(plan.rules(), &line)?;
-        if let Some((script, _verb)) = &self.script {
+        if let Some(Task::Script(script, _verb)) = &self.task {
             let modules = files::agreed(&plan.home);
             fs::create_dir_all(&modules)
                 .and_then(|()| fs::write(modules.join(SCRIPT_FILE), script.text()))
@@ -236,9 +273,12 @@ impl Part {
         Ok(PreparedPart { part: self, timeline: None, command })
     }
 
-    /// The interpreter is named, because the data folder may forbid executing files.
-    fn script_words(&self) -> Option<Vec<String>> {
-        let (script, verb) = self.script.as_ref()?;
+    /// A script's interpreter is named, because the data folder may forbid executing files.
+    fn task_words(&self) -> Option<Vec<String>> {
+        let (script, verb) = match self.task.as_ref()? {
+            Task::Script(script, verb) => (script, verb),
+            Task::OneOff(words) => return Some(words.clone()),
+        };
         let path = files::agreed(self.plan.seen_home()).join(SCRIPT_FILE);
         Some([script.interpreter(), vec![path.display().to_string(), (*verb).to_owned()]].concat())
     }
@@ -322,8 +362,9 @@ impl PreparedPart {
             opened: system_watch.is_some().then(|| files::opened(&plan.home)),
             ..plan.traced(image)
         });
+        let line = &self.command.command;
         let job = GuardedJob {
-            line: plan.expand(&self.command.command, port),
+            line: if self.part.is_one_off() { line.clone() } else { plan.expand(line, port) },
             image: image.map(|image| image.command.clone()),
             library: has_library.then(|| preload::path(plan.seen_home())),
             openssl_library: plan.write_openssl_library()?,
@@ -345,6 +386,7 @@ impl PreparedPart {
             output,
             is_traced,
             lock: files::lock(&plan.home),
+            log: self.part.log(),
             clock_file,
             timeline: self.timeline.clone(),
             outside_writes: self.part.overlay().map(watch_outside),
@@ -377,6 +419,9 @@ impl PreparedPart {
             .current_dir(files::work(&plan.home))
             .stdout(writer.try_clone()?)
             .stderr(writer);
+        if !self.part.is_one_off() {
+            output::append(&self.part.log(), "\n(quorate starts this; a replay repeats output)\n");
+        }
         let guard = Child::start_guard(&mut command)?;
         let text = plan.readiness.output.as_deref().unwrap_or_default();
         let output =

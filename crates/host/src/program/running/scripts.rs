@@ -27,7 +27,7 @@ const ROOM_PERIOD: Duration = Duration::from_millis(20);
 
 impl ProgramPlan {
     /// Returns how long one script may take with the inherited files.
-    fn script_timeout(&self) -> Duration {
+    pub(super) fn script_timeout(&self) -> Duration {
         let bytes = self.inherits.as_ref().map_or(0, |inherits| files::bytes_in(&inherits.kept));
         let for_files = Duration::from_secs(bytes / BYTES_PER_SECOND);
         (self.saving.timeout + self.start_timeout + for_files) * (1 << self.saving.script_doublings)

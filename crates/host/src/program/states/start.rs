@@ -167,7 +167,10 @@ impl KeptStates {
     /// Returns the plan to start the program from this point, or `None` if the version is missing.
     pub(crate) fn plan(&self, start: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
         let files = |version: &Digest| self.versions().folder(version).join("files");
+        let mut once = self.versions().rules_of(&start.version)?.once;
+        once.take_if(|_once| self.has_own_files(start));
         let inherits = start.kept.as_ref().map(|kept| InheritedFiles {
+            once,
             kept: kept.folder.clone(),
             shipped: kept.shipped.as_ref().map(files),
             spare: Some(files::spare(self.path())),

@@ -11,6 +11,17 @@ pub(super) const AGAIN: [Option<bool>; 3] = [None, Some(true), Some(false)];
 impl ProgramVersions {
     /// Returns the hash and the command line of a stored version with each value of [`AGAIN`].
     fn copies_of(&self, version: &Digest) -> io::Result<Vec<(Digest, String)>> {
+        self.copies_with(version, |rules| {
+            AGAIN.map(|again| Profile { again, ..rules.clone() }).into()
+        })
+    }
+
+    /// Likewise, but with each of the rules that `vary` makes of its own.
+    pub(super) fn copies_with(
+        &self,
+        version: &Digest,
+        vary: impl FnOnce(&Profile) -> Vec<Profile>,
+    ) -> io::Result<Vec<(Digest, String)>> {
         let folder = self.folder(version);
         let command = fs::read_to_string(folder.join("line"))?;
         let files = folder.join("files");
@@ -19,11 +30,8 @@ impl ProgramVersions {
         if hash_version(&command, &listed)? != *version {
             return Err(io::Error::other("the version's files changed after its deployment"));
         }
-        let commands = AGAIN.map(|again| Profile { again, ..rules.clone() }.join(line));
-        commands
-            .into_iter()
-            .map(|command| Ok((hash_version(&command, &listed)?, command)))
-            .collect()
+        let commands = vary(&rules).into_iter().map(|rules| rules.join(line));
+        commands.map(|command| Ok((hash_version(&command, &listed)?, command))).collect()
     }
 
     /// Stores the copy that follows a version. Returns its digest, and whether it is new.
@@ -34,7 +42,11 @@ impl ProgramVersions {
         self.add_copy(version, command)
     }
 
-    fn add_copy(&self, version: &Digest, command: &str) -> Result<(Digest, bool), FilesError> {
+    pub(super) fn add_copy(
+        &self,
+        version: &Digest,
+        command: &str,
+    ) -> Result<(Digest, bool), FilesError> {
         let (copy, is_new) = self.add(command, Some(&self.folder(version).join("files")))?;
         let (output, wait_ms) = self.stored_readiness(version);
         self.set_readiness(&copy, output, wait_ms)?;

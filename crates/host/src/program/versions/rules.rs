@@ -76,6 +76,14 @@ impl ProgramVersions {
             let last = Profile::after(&earlier);
             let rules = last.clone().apply(&asked).map_err(FilesError::Options);
             let rules = rules.map_err(io::Error::other)?;
+            if last.once.is_some() {
+                // Otherwise no deployment could name the running version.
+                let same = Profile { once: last.once.clone(), ..rules.clone() }.join(line);
+                let listed = hash_files(&rules, copy, files.unwrap_or(copy))?;
+                if decided.last() == Some(&hash_version(&same, &listed)?) {
+                    return unpack(same);
+                }
+            }
             let command = unpack(rules.join(line))?;
             if asked.mechanisms == Change::Keep {
                 self.check_first_worker(&last, &rules).map_err(io::Error::other)?;

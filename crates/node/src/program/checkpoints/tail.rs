@@ -3,7 +3,7 @@
 use quorate_host::{CheckpointKind, CheckpointVote, CheckpointVoters, FAILURES_OF_OUTAGE};
 use quorate_proof::{ChainRules, Entry};
 use quorate_replica::{
-    answers::is_unanswered, deploy, reads::PROBE_PATH, ticks::is_tick, was_called,
+    answers::is_unanswered, deploy, reads::PROBE_PATH, ticks::may_delete_data, was_called,
 };
 use quorate_types::{Committee, Index, LogItem, ReplicaId, UnixMillis};
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub(in crate::program) struct Tail {
     unanswered: u32,
     /// Whether a deployment was decided, so that a switch comes anyway.
     has_decision: bool,
-    /// The time of the first request of a client, or of a tick, whose timers can delete a row.
+    /// The time of the first request of a client, or of a probe that counts like one.
     pub(super) first_request: Option<UnixMillis>,
     /// For each member and kind, the newest switch that a vote in this epoch has named.
     votes: BTreeMap<(ReplicaId, CheckpointKind), Index>,
@@ -62,7 +62,7 @@ impl Tail {
         self.has_decision |= deploy::decided(chain, exchange).is_some();
         if self.first_request.is_none()
             && !deploy::is_deployment(chain, &exchange.request)
-            && (exchange.request.path != PROBE_PATH || is_tick(&exchange.request))
+            && (exchange.request.path != PROBE_PATH || may_delete_data(&exchange.request))
         {
             self.first_request = Entry::parse(&item.entry).ok().map(|entry| entry.time);
         }

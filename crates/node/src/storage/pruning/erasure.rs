@@ -13,7 +13,7 @@ use quorate_replica::{
     reads::{PROBE_PATH, probe},
     replay::ANSWERS_KEPT,
     signatures::record_of,
-    ticks::is_tick,
+    ticks::may_delete_data,
 };
 use quorate_types::{Acceptance, Index, Request, Slot, UnixMillis};
 use std::time::Duration;
@@ -112,8 +112,7 @@ impl Deadline {
         Ok(reader.size().min(first_since(reader, expiry)? + 1).max(erasable))
     }
 
-    /// Whether these entries hold a request that is neither a probe nor a vote. A tick counts,
-    /// because a timer can delete a row.
+    /// Whether these entries hold a request that is neither a plain probe nor a vote.
     fn has_request(&self, reader: &Reader, first: u64, end: u64) -> Result<bool, LogError> {
         if first >= end {
             return Ok(false);
@@ -122,7 +121,7 @@ impl Deadline {
             // A late vote for a checkpoint must not demand the next one.
             let is_own = |request: &Request| {
                 *request == Request { path: self.probe_path.clone(), ..probe(request.salt) }
-                    && !is_tick(request)
+                    && !may_delete_data(request)
                     || Acceptance::in_request(request)
                         .is_some_and(|vote| *request == vote.into_request(request.salt))
             };

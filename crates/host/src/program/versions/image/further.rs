@@ -299,13 +299,18 @@ pub(crate) fn create_folders(
                 "an image's state must be a folder, but is a link or a file",
             ));
         }
-        files::remove_written(&private)?;
-        for folder in [files::user_home, files::temporary, files::private] {
-            fs::create_dir_all(folder(&private))?;
-        }
-        symlink(files::work(Path::new("../..")).join(folder_of(name)), files::work(&private))
+        create_private(&private, &folder_of(name))
     };
     create().map_err(FilesError::at(&files::work(home).join(folder_of(name))))
+}
+
+/// Makes an empty private folder, whose `work` leads to this folder of the program's state.
+pub(crate) fn create_private(private: &Path, state: &Path) -> io::Result<()> {
+    files::remove_written(private)?;
+    for folder in [files::user_home, files::temporary, files::private] {
+        fs::create_dir_all(folder(private))?;
+    }
+    symlink(files::work(Path::new("../..")).join(state), files::work(private))
 }
 
 #[cfg(test)]

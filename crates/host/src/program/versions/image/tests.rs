@@ -51,7 +51,7 @@ fn a_start_follows_the_configuration() {
         .map(|[name, target]| json!({ "name": name, "target": target }));
     let folders = json!({
         "working": "/srv", "volumes": volumes,
-        "holds_further": false, "hosts": [], "host_name": null,
+        "holds_further": false, "hosts": [], "host_name": null, "account": null, "mounts": [],
     });
     assert_eq!(json!(start.folders), folders);
 }

@@ -28,7 +28,7 @@ impl ProgramVersions {
 }
 
 impl StoredRoots<'_> {
-    pub(in crate::program::versions) fn path(&self) -> PathBuf {
+    pub(in crate::program) fn path(&self) -> PathBuf {
         self.store.path().join("roots")
     }
 
