@@ -66,7 +66,8 @@ impl Rollout<'_> {
             return Err(Failure::failed(code, message).hint(hint));
         }
         // The failure may date from before the readiness settings were corrected.
-        let is_final = code.starts_with("program-") && !(self.is_old && code == NOT_READY);
+        let has_failed = code.starts_with("program-") || code == "dump-failed";
+        let is_final = has_failed && !(self.is_old && code == NOT_READY);
         if is_final || waited >= ROLLOUT_TIMEOUT {
             return Err(start_failure(name, code, reason));
         }
