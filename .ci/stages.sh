@@ -35,7 +35,9 @@ install_package() {
         'apt-get update -q && apt-get install -q -y --no-install-recommends "$@"' sh "$@"
 }
 
-has_second_opinions() { python3 -c 'import cryptography, http_message_signatures' 2> /dev/null; }
+has_second_opinions() {
+    python3 -c 'import aiosmtpd, cryptography, http_message_signatures' 2> /dev/null
+}
 
 stage_tools() {
     cargo --version
@@ -49,7 +51,7 @@ stage_tools() {
     has_second_opinions
     # The test between two network namespaces needs it.
     command -v ss > /dev/null || install_package iproute2
-    executed 2 "Python packages imported"
+    executed 3 "Python packages imported"
 }
 
 stage_lock() {
@@ -92,7 +94,7 @@ TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/packs.py bench/programs/data
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/network.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide
-    tests/dumps
+    tests/dumps bench/mail.py bench/programs/mailer.py
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
     tests/session/hosts/operate.py tests/session/hosts/tier.py tests/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript

@@ -46,7 +46,7 @@ const TOPICS: [(Option<&str>, &str); 9] = [
         Some("The cluster"),
         "replicas name host engine aggregate cometbft counter_identity no_restart",
     ),
-    (Some("Outside calls"), "outbox destination"),
+    (Some("Outside calls"), "mail relay outbox destination"),
     (Some("Layer 2"), "layer2 layer2_unsynced"),
     (Some("Groups"), "groups by shared"),
     (Some("Sites"), "sites wan_delay wan_rtt"),

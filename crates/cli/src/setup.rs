@@ -7,6 +7,7 @@ mod further;
 mod image;
 mod late_member;
 mod outbox;
+mod relay;
 mod root;
 
 pub(crate) use agreement::{AgreementArguments, check_network, drop_missing_mechanisms};
@@ -14,6 +15,7 @@ pub(crate) use dumps::DumpArguments;
 pub(crate) use image::{ImageArguments, refusal};
 pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
+pub(crate) use relay::RelayArgument;
 pub(crate) use root::{check_apart, check_root, read_env_file, read_root, warn_of_variables};
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
@@ -332,6 +334,7 @@ impl ProgramArguments {
             read_routes: self.read_route.clone(),
             has_outbox: false,
             own_ports: asked.own_ports,
+            mail: asked.mail,
         };
         check_apart(spec.root.as_ref(), spec.files.as_deref())?;
         agreement::check_rules(&spec).and(Ok(Some(spec)))

@@ -14,6 +14,7 @@ pub(crate) mod halves;
 mod instance;
 mod layer2;
 mod log;
+mod mail;
 pub(crate) mod outbox;
 pub(crate) mod participation;
 pub(crate) mod paths;
@@ -36,6 +37,7 @@ pub use instance::{
 };
 pub use layer2::{Layer2Membership, LinkPeer, SequencerTable};
 pub use log::LogTable;
+pub use mail::{MailTable, RelayUrl};
 pub use outbox::{DestinationKind, DestinationTable, DestinationTables, OutboxTable};
 pub use participation::Participation;
 pub use replay_table::chain_limits;
@@ -208,6 +210,9 @@ pub struct ConfigFile {
     /// Calls to other services.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outbox: OutboxTable,
+    /// Your own mail server.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mail: MailTable,
     /// A sequencer's size limits.
     pub thresholds: Option<Thresholds>,
     /// The groups of the chain.
@@ -417,6 +422,7 @@ pub struct Config {
     counter_identities: Vec<quorate_types::PublicKey>,
     instance: Option<InstancePlan>,
     destinations: Option<BTreeMap<String, quorate_replica::outbox::Destination>>,
+    relay: Option<RelayUrl>,
     public_urls: Vec<PublicUrl>,
 }
 
@@ -512,6 +518,7 @@ impl Config {
             policies: Arc::new(PolicyChain::of(policy.clone())?),
             counter_identities: counter::parse_identities(&file, engine)?,
             destinations: outbox::parse_destinations(&file)?,
+            relay: mail::parse_relay(&file)?,
             participation: Participation::Member(ReplicaId(file.replica.unwrap_or(file.number()))),
             sequencer_links: layer2::parse_links(&file, &members, &layer2)?,
             file,

@@ -126,6 +126,8 @@ pub struct ProgramSpec {
     pub edition: Option<u8>,
     /// The loopback ports of the program's own servers.
     pub own_ports: BTreeSet<u16>,
+    /// The `HOST:PORT` of its mail server.
+    pub mail: Option<String>,
     /// What is replaced in response bodies.
     pub replace: Vec<quorate_host::BodyRule>,
     /// How long the program may take to listen, unless that is the default.
@@ -181,7 +183,8 @@ impl ProgramSpec {
         let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
         let own_ports = self.own_ports.clone();
         let bundle = self.bundle.as_ref().map(|bundle| bundle.hash().to_string());
-        Profile { edition, root, image, env_file, bundle, with, dump, own_ports, ..Profile::NEWEST }
+        let base = Profile { mail: self.mail.clone(), ..Profile::NEWEST };
+        Profile { edition, root, image, env_file, bundle, with, dump, own_ports, ..base }
             .with(mechanisms, self.replace.clone())
     }
 
@@ -619,6 +622,7 @@ pub(crate) fn config_file(
         limits: limits(plan),
         instance: instance_table(plan),
         outbox: config::OutboxTable { destinations: plan.outbox.clone(), ..Default::default() },
+        mail: config::MailTable::default(),
         thresholds: None,
         groups: None,
         members: cluster.members.clone(),

@@ -42,10 +42,10 @@ pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{
     Config, ConfigError, ConfigFile, DestinationKind, DestinationTable, DestinationTables,
     FRAME_BYTES_MAX, GroupsTable, InstancePlan, InstanceTable, Layer2Membership, LinkPeer,
-    ListenTable, LogTable, MembershipConfig, OrderingTable, OutboxTable, PROGRAM_SERVICE,
-    Participation, RestoreMode, START_WAIT_MS_MAX, SequencerTable, ShareVersions, SnapshotsTable,
-    TlsTable, WAN_DELAY_MS_MAX, body_bytes_max, chain_limits, counter_lock_path, create_service,
-    engine_named, is_development_name, is_external,
+    ListenTable, LogTable, MailTable, MembershipConfig, OrderingTable, OutboxTable,
+    PROGRAM_SERVICE, Participation, RelayUrl, RestoreMode, START_WAIT_MS_MAX, SequencerTable,
+    ShareVersions, SnapshotsTable, TlsTable, WAN_DELAY_MS_MAX, body_bytes_max, chain_limits,
+    counter_lock_path, create_service, engine_named, is_development_name, is_external,
 };
 pub use init::{
     ClusterPlan, CreatedCluster, GroupPlan, InitError, SitePlan, init, init_with_layer2,

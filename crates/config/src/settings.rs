@@ -220,7 +220,7 @@ mod tests {
     use crate::config::Config;
 
     /// The top-level fields that the shared settings omit.
-    const LOCAL_FIELDS: [&str; 18] = [
+    const LOCAL_FIELDS: [&str; 19] = [
         "addresses",
         "aliases",
         "cors_origins",
@@ -232,6 +232,7 @@ mod tests {
         "keys",
         "listen",
         "log",
+        "mail",
         "policy",
         "replica",
         "sequencer",

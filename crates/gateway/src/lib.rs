@@ -91,9 +91,9 @@ pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerRespons
 pub use status::{
     AcceptedVersion, AnswerStatus, Audience, DeploymentStatus, DestinationStatus, DifferenceStatus,
     DivergentReplica, GroupGateways, HIDDEN_VARIABLES, InstanceStatus, LaneSummary, LastHead,
-    Layer2Status, LogStatus, OutboxStatus, PeerStatus, Problem, ProgramRules, ProgramWarning,
-    SandboxGap, SandboxStatus, SequencerDifference, SequencerInstance, SequencerReport,
-    SequencerStatus, SiteStatus, Status, hide_variables,
+    Layer2Status, LogStatus, MailStatus, OutboxStatus, PeerStatus, Problem, ProgramRules,
+    ProgramWarning, SandboxGap, SandboxStatus, SequencerDifference, SequencerInstance,
+    SequencerReport, SequencerStatus, SiteStatus, Status, hide_variables,
 };
 pub use tls::{Tls, TlsError, TlsFiles};
 pub use well_known::PUBLIC_URLS;

@@ -94,6 +94,9 @@ pub struct Status {
     /// The service's calls to other services, if it has an outbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outbox: Option<OutboxStatus>,
+    /// For operators: the program's mail, once it has written any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mail: Option<MailStatus>,
     /// All groups, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupGateways>,
@@ -165,6 +168,21 @@ pub struct SequencerStatus {
 impl SequencerStatus {
     /// The `error` until the first attempt to reach the sequencer has ended.
     pub const NOT_ASKED: &str = "not asked yet";
+}
+
+/// The mail that waits at one member.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub struct MailStatus {
+    /// How many mails wait. Each recipient counts.
+    pub waiting: u64,
+    /// The age of the oldest of them.
+    pub oldest_seconds: u64,
+    /// By replica id: how many mails of the last five days each member has noted as sent.
+    pub sent: Vec<u64>,
+    /// This member's last failure since its last success. It may quote the relay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The calls that wait in a service's outbox.

@@ -21,6 +21,7 @@
 //! | `sandbox` | limits what it can reach, and runs the processes around it |
 //! | `tracer` | answers its system calls with agreed values |
 //! | `clock_file`, `preload`, `request_starts` | give it those values without the tracer |
+//! | `mail_spool`, `mail_file` | keep its mail for the sender; carry that from its network |
 //! | `timer_file` | tells the tracer the time, and which timer fires |
 //! | `messages`, `image_parts`, `owners`, `exceptions` | what sandbox and tracer are told |
 //! | `rules` | names the rules under which a version runs |
@@ -41,6 +42,8 @@ mod exceptions;
 mod exits;
 pub(crate) mod files;
 mod image_parts;
+mod mail_file;
+mod mail_spool;
 mod messages;
 mod notices;
 mod output_files;
@@ -71,6 +74,7 @@ pub use error::{ProgramError, ScriptFailure};
 pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use files::{FilesError, check_implied_folder, remove_written};
 pub use image_parts::FURTHER_FOLDER;
+pub use mail_spool::{MailSpool, SpooledMail};
 pub use notices::{CALLS_UNDETECTED, MissingPorts, Notice, NoticeBoard, OUTSIDE_CALL};
 pub use output_files::OutputFiles;
 pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};

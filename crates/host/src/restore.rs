@@ -44,8 +44,7 @@ use kind::InstanceKind;
 use own_program::OwnProgram;
 use quorate_ledger::Disk;
 use quorate_replica::{
-    acceptance,
-    answers::slot_bytes_max,
+    answers::{recorded, slot_bytes_max},
     instance::{
         CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin, Return,
     },
@@ -169,7 +168,12 @@ impl<D: Disk> Restorer<D> {
         }
         let Some(program) = self.kind.program_mut() else { return std::future::pending().await };
         let period = if self.caller.lack_of_room().is_none() { Duration::MAX } else { ROOM_PERIOD };
-        match timeout(period, program.watch(&mut self.caller.instance)).await {
+        let mail = program.process.wait_for_mail();
+        let watched = tokio::select! {
+            watched = timeout(period, program.watch(&mut self.caller.instance)) => watched,
+            () = mail => return,
+        };
+        match watched {
             Ok(Ok(())) => {}
             Ok(Err(exit)) => return self.mark_lost(&exit),
             Err(_elapsed) => _ = self.caller.check_margin(),
@@ -249,6 +253,14 @@ impl<D: Disk> Restorer<D> {
             && let Err(loss) = self.kind.commit_dump(&self.history).await
         {
             self.mark_lost(&loss);
+        }
+    }
+
+    /// Hands the mail of the calls that the log confirms to the sender.
+    pub(super) fn spool_mail(&mut self) {
+        let end = self.tracker.confirmed_end(&self.history);
+        if let Some(program) = self.kind.program_mut() {
+            program.spool_mail(end);
         }
     }
 
@@ -528,7 +540,7 @@ impl<D: Disk> Restorer<D> {
         {
             return Some(Response::new(ticks::EARLY));
         }
-        acceptance::recorded(request)
+        recorded(request)
     }
 
     /// Executes a hint's calls and holds their answers, unless something else must come first. A

@@ -13,6 +13,7 @@
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
 //! | `router` | passes requests to the groups that own their tenants |
 //! | `sites` | reports the sites, and waits for their certificates |
+//! | `mail` | shows the program's mail that waits |
 //! | `outbox` | delivers the service's calls to other services |
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
 //! | `probes` | orders probes until a quiet replica can erase its overdue requests |
@@ -22,6 +23,7 @@ pub(crate) mod aggregates;
 pub(crate) mod backend;
 pub(crate) mod base_server;
 pub(crate) mod current;
+pub(crate) mod mail;
 mod members;
 pub(crate) mod outbox;
 mod policies;

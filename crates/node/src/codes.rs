@@ -419,6 +419,22 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          waits for the next request. A checkpoint ends this. If the program keeps all its state \
          in files, use `--checkpoint-entries N` with `quorate deploy`. With an interval, the \
          status says why the checkpoint is held.";
+    "mail-no-relay":
+        "The program has --mail, and this member has no mail server to hand that to. Members take \
+         turns of 45 s, so each one without a relay delays some mail. Set `relay` under [mail] in \
+         quorate.toml, and restart the replica. See docs/tasks/mail.md.";
+    "mail-relay":
+        "This member's relay cannot be reached, or has refused the login or a mail. `quorate \
+         status` shows its last reply. The next member tries after 45 s, and this one again after \
+         a pause that doubles from a minute to six hours.";
+    "mail-waits":
+        "No member's relay has accepted a mail. `quorate status` shows each operator its own \
+         relay's last reply. A mail is deleted after five days, or after `log.erase_after_days` if \
+         that is sooner. The program never learns of that.";
+    "mail-tls":
+        "The program has tried TLS with the address of --mail, where Quorate itself answers. That \
+         connection never leaves the instance, and has no certificate. Turn TLS and STARTTLS off \
+         in the program's settings. Each member uses TLS with its own relay.";
     "export-failed":
         "`quorate export` replays this member's log from its last checkpoint, and gives no result \
          unless every response matches and the program saves. Try another member. Otherwise stop \

@@ -202,6 +202,18 @@ impl InstanceTracker {
         !self.is_lost && self.served.is_none() && self.held.is_none() && self.next <= log.end()
     }
 
+    /// Returns an entry before which the log has all of the instance's calls, with its answers.
+    #[must_use]
+    pub fn confirmed_end(&self, log: &impl CallLog) -> Index {
+        if self.is_lost {
+            return Index(0);
+        }
+        let served = self.served.iter().filter_map(|served| served.answers.first());
+        let held = self.held.iter().filter_map(|held| held.hint.calls.first());
+        let unchecked = served.map(|(entry, _answer)| *entry).chain(held.map(|call| call.index));
+        unchecked.fold(self.next.min(log.end()), Index::min)
+    }
+
     /// Whether the instance has missed requests before a call at this position. No instance
     /// executes the entries between the log's end and the first call of a slot.
     #[must_use]

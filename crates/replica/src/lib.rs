@@ -37,7 +37,8 @@
 //! clients' signatures. [`message`] defines what replicas send each other, and `quota` limits what
 //! a peer may request. The driver runs three protocols beside the replica: [`bodies`] transfers
 //! large bodies, [`checkpoints`] a program's files, and [`shares`] the common secret's parts.
-//! It compresses the largest messages by [`packing`], and delivers the calls in an [`outbox`].
+//! It compresses the largest messages by [`packing`], delivers the calls in an [`outbox`] and a
+//! program's [`mail`], and orders [`ticks`] for its timers.
 //! [`instance`] tells it whether the state of the service's instance can be trusted.
 //! Rules that comments cite by name are in `docs/internals/rules.md`.
 
@@ -49,6 +50,7 @@ pub mod config;
 mod distance;
 pub mod epochs;
 pub mod instance;
+pub mod mail;
 pub mod message;
 pub mod outbox;
 mod outcomes;

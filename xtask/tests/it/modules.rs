@@ -47,9 +47,9 @@ const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching statu
 /// The modules of `host::program`, likewise.
 const PROGRAM_LAYERS: &str = "running output_files report system states confinement versions \
                               store_folder plan address port error sandbox tracer clock_file \
-                              preload request_starts timer_file messages image_parts owners \
-                              exceptions rules subnet notices threads descendants exits \
-                              process_status files edition";
+                              preload request_starts mail_spool mail_file timer_file messages \
+                              image_parts owners exceptions rules subnet notices threads \
+                              descendants exits process_status files edition";
 
 /// The modules of `audit`, likewise.
 const AUDIT_LAYERS: &str = "archive outsider export walk upstream shortcut program differences \

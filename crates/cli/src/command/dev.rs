@@ -103,6 +103,8 @@ pub(crate) struct Dev {
     answers: setup::AnswerArguments,
     #[command(flatten)]
     outbox: setup::OutboxArguments,
+    #[command(flatten)]
+    relay: setup::RelayArgument,
     /// Do not restart a replica that has died
     #[arg(long)]
     no_restart: bool,
@@ -272,7 +274,9 @@ impl Dev {
         };
         let layer2 = self.layer2.create_keys(dir)?;
         let created = quorate_config::init_with_layer2(&plan, &layer2);
-        created.map(drop).map_err(|error| setup::failure(&error))
+        let configs = created.map_err(|error| setup::failure(&error))?.configs;
+        self.relay.note_password(console);
+        configs.iter().try_for_each(|config| self.relay.write_to(config))
     }
 
     /// Loads an existing cluster, and checks that its ports are free.
@@ -352,6 +356,7 @@ impl Dev {
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
             ("--aggregate", self.aggregate && !quorate_proof::aggregate::has_keys(config.policy())),
             ("--outbox or --destination", self.outbox.differ(config)?),
+            ("--relay", self.relay.differs_from(config)),
             ("--sites or --wan-delay", self.sites.differ(all)),
             ("--groups, --by or --shared", self.groups.differ(config)),
             ("--service", service.is_some_and(|it| it != file.service)),

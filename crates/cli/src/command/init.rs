@@ -76,6 +76,8 @@ pub(crate) struct Init {
     groups: GroupArguments,
     #[command(flatten)]
     outbox: OutboxArguments,
+    #[command(flatten)]
+    relay: setup::RelayArgument,
 }
 
 impl TakesCompose for Init {
@@ -97,6 +99,7 @@ impl Init {
         self.answers.warn_of_conflicts(console);
         let service = service_for(program, self.service)?;
         let engine = setup::engine(&self.engine)?;
+        self.relay.check()?;
         let sites = SitePlan { count: self.sites, round_trip_ms: self.wan_rtt, delay_ms: None };
         let plan = ClusterPlan {
             replicas: self
@@ -126,6 +129,8 @@ impl Init {
             print_joined(program, console, &joined);
             vec![joined.config]
         };
+        configs.iter().try_for_each(|config| self.relay.write_to(config))?;
+        self.relay.note_password(console);
         let remedy = "create another one with --name HOST, in a new folder";
         if let Some(warning) =
             configs.iter().find_map(|path| setup::development_warning(path, remedy))

@@ -43,6 +43,8 @@ pub(crate) struct Join {
     admission_time: u64,
     #[command(flatten)]
     own: LateMemberArguments,
+    #[command(flatten)]
+    relay: crate::setup::RelayArgument,
 }
 
 /// What a member's gateway has said.
@@ -110,6 +112,7 @@ impl Join {
 
     /// Returns whether the gateway is exposed.
     fn join_replica(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
+        self.relay.check()?;
         let path = member.config_path();
         let check = |command: &str| self.check_first_version(member, command, console);
         let (config, status) = self.wait_until_listed(console, |chain, answers| {
@@ -119,6 +122,8 @@ impl Join {
         if config.is_retired() {
             return Err(Failure::failed("retired", "this member was removed from the cluster"));
         }
+        self.relay.write_to(&path)?;
+        self.relay.note_password(console);
         if config.instance().is_some_and(|it| it.reset.is_none() && it.snapshots.is_none()) {
             let advice = "a new member's instance must replay the log: before you start, set \
              `restore = \"replay\"` and `reset_url` or `reset_command` under [copy]";

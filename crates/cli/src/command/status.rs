@@ -1,6 +1,7 @@
 //! `quorate status URL`: shows the status of a replica or a sequencer.
 
 mod check;
+mod mail;
 mod outbox;
 mod sandbox;
 mod sequencer;
@@ -189,6 +190,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
         reason.iter().for_each(|it| line("", format!("not pruned: {it}")));
     }
     status.outbox.iter().flat_map(outbox::lines).for_each(|it| line("outbox", it));
+    status.mail.iter().flat_map(mail::lines).for_each(|it| line("mail", it));
     line("version", status.version.clone());
     out
 }

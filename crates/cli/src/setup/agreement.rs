@@ -37,6 +37,11 @@ pub(crate) struct AgreementArguments {
     /// [default: none; `deploy` keeps the running version's]
     #[arg(long, value_name = "PORT", requires = "program")]
     own_port: Vec<u16>,
+    /// The mail server for which the program is configured, such as localhost:25. Quorate answers
+    /// there, and sends each mail once. It adds `timers`; `none` removes it [default: none;
+    /// `deploy` keeps the running version's]
+    #[arg(long, value_name = "HOST:PORT", requires = "program")]
+    mail: Option<String>,
     /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
     /// It is for values that cannot agree, such as a duration
     #[arg(long, num_args = 3, value_names = ["ROUTE", "REGEX", "TEXT"], requires = "program")]
@@ -88,22 +93,25 @@ impl AgreementArguments {
         let rules: Vec<_> = rules.collect();
         BodyRules::new(&rules).map_err(|reason| Failure::usage("program-options", reason))?;
         let own_ports = self.own_port.iter().copied().filter(|it| *it != 0).collect();
+        let mail = self.mail.as_deref().unwrap_or_default().to_ascii_lowercase();
         Ok(ProfileChange {
             folder: self.given().iter().any(|(_option, is_given)| *is_given),
             edition: self.edition.unwrap_or_default(),
             mechanisms: Change::of_option(!self.agree.is_empty(), Mechanism::complete(named)),
             replace: Change::of_option(self.has_body_rules(), rules),
             own_ports: Change::of_option(!self.own_port.is_empty(), own_ports),
+            mail: Change::of_option(self.mail.is_some(), mail),
             ..ProfileChange::default()
         })
     }
 
     /// Returns each option, and whether it is given.
-    pub(super) fn given(&self) -> [(&'static str, bool); 4] {
+    pub(super) fn given(&self) -> [(&'static str, bool); 5] {
         [
             ("--agree", !self.agree.is_empty()),
             ("--edition", self.edition.is_some()),
             ("--own-port", !self.own_port.is_empty()),
+            ("--mail", self.mail.is_some()),
             (BODY_RULES, self.has_body_rules()),
         ]
     }
@@ -112,13 +120,15 @@ impl AgreementArguments {
     pub(super) fn compare(
         &self,
         table: &InstanceTable,
-    ) -> Result<[(&'static str, bool); 4], Failure> {
+    ) -> Result<[(&'static str, bool); 5], Failure> {
         let asked = self.asked()?.named();
+        let asked = asked.clone().with(asked.mechanisms, asked.replace);
         let stored = Profile::of_names(&table.agree).unwrap_or_default();
         Ok([
             ("--agree", !self.agree.is_empty() && asked.mechanisms != stored.mechanisms),
             ("--edition", self.edition.is_some_and(|asked| asked != stored.edition)),
             ("--own-port", !self.own_port.is_empty() && asked.own_ports != stored.own_ports),
+            ("--mail", self.mail.is_some() && asked.mail != stored.mail),
             (BODY_RULES, self.has_body_rules() && asked.replace != table.replace),
         ])
     }

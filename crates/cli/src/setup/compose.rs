@@ -186,7 +186,7 @@ mod tests {
         let parser = parser();
         let keys = Vec::from_iter(parser.get_arguments().filter(is_key).filter_map(Arg::get_long));
         let expected = "checkpoint-entries dump-entries ready-output start-wait-ms start-time \
-            call-timeout read-route agree edition own-port replace-text replace-json \
+            call-timeout read-route agree edition own-port mail replace-text replace-json \
             canonical-json volatile-field request-field response-field outbox destination";
         assert_eq!(keys.join(" "), expected);
     }

@@ -10,6 +10,7 @@ mod further;
 mod holds;
 mod images;
 mod late_programs;
+mod mail;
 mod migrations;
 mod missing;
 mod outages;

@@ -390,6 +390,9 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     if !file.layer2.is_empty() {
         rules.check_layer2().map_err(|reason| invalid("copy.agree", "..", reason))?;
     }
+    if file.groups.is_some() {
+        rules.check_group().map_err(|reason| invalid("copy.agree", "..", reason))?;
+    }
     let mechanisms = rules.mechanisms.clone();
     let command = rules.with(mechanisms, table.replace.clone()).join(&command);
     let has_restore_settings = table.restore != RestoreMode::Fence
@@ -409,6 +412,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     closed.extend(others.into_iter().flatten().map(|path| folder.join(path)));
     closed.extend(file.counter_socket.iter().map(|path| counter_lock_path(&folder.join(path))));
     closed.extend(file.outbox.headers.values().map(|path| folder.join(path)));
+    closed.extend(file.mail.password_file.iter().map(|path| folder.join(path)));
     closed.push(BACKUP_DIR.into());
     let open = table.open.iter().map(|path| folder.join(path)).collect();
     let siblings = sibling_folders(folder);

@@ -32,6 +32,8 @@ pub(super) fn check_all(file: &ConfigFile, folder: &Path) -> Result<(), ConfigEr
         ("log.archive", file.log.archive.as_ref()),
         ("copy.files", file.instance.files.as_ref()),
         ("outbox.cacert", file.outbox.cacert.as_ref()),
+        ("mail.password_file", file.mail.password_file.as_ref()),
+        ("mail.cacert", file.mail.cacert.as_ref()),
         ("groups_cacert", file.groups_cacert.as_ref()),
         ("groups.cacert", file.groups.as_ref().and_then(|it| it.cacert.as_ref())),
     ];

@@ -105,6 +105,7 @@ fn sections() -> Vec<Section> {
             "`[outbox.destinations.NAME]`",
             toml::from_str("proof = true").unwrap(),
         ),
+        section(include_str!("mail.rs"), "MailTable", "`[mail]`", none()),
         section(MEMBER, "MemberFile", "`[[members]]`", none()),
         section(LAYER2, "SequencerTable", "`[[layer2_sequencers]]`", none()),
     ]

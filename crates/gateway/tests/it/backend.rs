@@ -246,6 +246,7 @@ pub(crate) fn status() -> Status {
         groups: Vec::new(),
         group_since: None,
         outbox: None,
+        mail: None,
         lanes: Vec::new(),
         layer2: None,
         log: None,

@@ -194,7 +194,7 @@ impl ServiceInstance {
         self.version = program.version_rules();
         program.set_call_timeout(self.rules.call_timeout).await;
         self.timers = program.timers_of_call(self.rules.call_timeout * REPLAY_TIMEOUT_FACTOR);
-        program.begin_request(call.time, call.seed).await;
+        program.begin_call(call).await;
         self.has_ended = is_tick(&call.request) && program.try_wait().is_some();
         if program.has_unfinished_timers().await {
             // One may be its idle timeout, and a request that meets the close counts as executed.

@@ -96,6 +96,8 @@ pub enum Notice {
     NeverIdle,
     /// Under the mechanism `timers`, a call has timed out while the program rested.
     LongPoll,
+    /// It has tried TLS with the address of `--mail`.
+    MailTls,
     /// The program has ended while only its timers ran.
     EndedByTimer,
 }
@@ -122,6 +124,7 @@ impl fmt::Display for Notice {
             Self::StopNotPassedOn => write!(f, "{MARK}stop unpassed"),
             Self::SealedOut => write!(f, "{MARK}sealed out"),
             Self::NeverIdle => write!(f, "{MARK}never idle"),
+            Self::MailTls => write!(f, "{MARK}mail tls"),
             Self::LongPoll => write!(f, "{MARK}long poll"),
             Self::EndedByTimer => write!(f, "{MARK}timer ended"),
         }
@@ -149,6 +152,7 @@ impl Notice {
             ("stop", "unpassed") => Some(Self::StopNotPassedOn),
             ("sealed", "out") => Some(Self::SealedOut),
             ("never", "idle") => Some(Self::NeverIdle),
+            ("mail", "tls") => Some(Self::MailTls),
             ("long", "poll") => Some(Self::LongPoll),
             ("timer", "ended") => Some(Self::EndedByTimer),
             _ => None,
@@ -170,7 +174,8 @@ impl Notice {
             }
             Self::RefusedCall(address) => {
                 let named = (audience != Audience::Public).then(|| address.to_string());
-                (OUTSIDE_CALL, network::refused_call(named))
+                let advice = named.as_ref().and_then(|target| network::mail_advice(target));
+                (OUTSIDE_CALL, advice.unwrap_or_else(|| network::refused_call(named)))
             }
             Self::OutsideName(ref name) => {
                 // A name may be a user's.
@@ -205,6 +210,7 @@ impl Notice {
             Self::Abandoned(ref name) => (STOPS_SLOWLY, format!("{} {ABANDONED}", process(name))),
             Self::StopNotPassedOn => (STOPS_SLOWLY, STOP_NOT_PASSED_ON.to_owned()),
             Self::NeverIdle => ("program-never-idle", NEVER_IDLE.to_owned()),
+            Self::MailTls => ("mail-tls", network::MAIL_TLS.to_owned()),
             Self::LongPoll => ("program-long-poll", LONG_POLL.to_owned()),
             Self::EndedByTimer => ("program-ended-by-timer", ENDED_BY_TIMER.to_owned()),
             Self::OwnPort(_) | Self::LoopbackOpened(_) | Self::SealedOut => return None,

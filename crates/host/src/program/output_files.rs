@@ -1,6 +1,6 @@
 //! Lists the files with an instance's output.
 
-use super::{ProgramPlan, files, states::KeptStates};
+use super::{ProgramPlan, files, states::running_rules};
 use std::path::PathBuf;
 
 /// The name of a program that has no host name.
@@ -19,10 +19,7 @@ impl OutputFiles {
     /// Returns those of a replica with this configured program.
     #[must_use]
     pub fn of(plan: &ProgramPlan) -> Self {
-        let states = KeptStates::beside(&plan.home);
-        let running =
-            states.last_switch().and_then(|last| states.versions().rules_of(&last.running));
-        let subnet = running.as_ref().unwrap_or(plan.rules()).subnet();
+        let subnet = running_rules(plan).subnet();
         let own = (subnet.program.unwrap_or(OWN_NAME.to_owned()), files::log(&plan.home));
         let with_log = |name: String| (name.clone(), files::further_log(&plan.home, &name));
         Self {

@@ -4,6 +4,7 @@ pub(super) mod built_in_scripts;
 pub(super) mod change;
 pub(crate) mod dumps;
 pub(super) mod further;
+mod mail;
 pub(super) mod mechanism;
 mod names;
 pub(super) mod one_off;

@@ -5,6 +5,7 @@ mod diagnosis;
 mod further;
 mod idle;
 mod jobs;
+mod mailbox;
 pub(super) mod one_off;
 pub(super) mod output;
 mod part;
@@ -38,6 +39,7 @@ use super::{
 };
 use crate::agreed::{self, AgreedValues};
 use further::{FurtherImages, Side};
+use mailbox::Mailbox;
 use part::{Part, PreparedPart, RunningPart};
 use quorate_types::{Digest, UnixMillis};
 use settling::Settler;
@@ -150,6 +152,8 @@ pub struct Program {
     skips_waits: bool,
     /// The seed from which the timers at a stop derive theirs.
     last_seed: Digest,
+    /// `None` without `--mail`. It outlasts only the stop for a switch.
+    mailbox: Option<Mailbox>,
 }
 
 #[derive(Debug)]
@@ -184,6 +188,7 @@ impl Program {
             timeline: None,
             skips_waits: true,
             last_seed: Digest::ZERO,
+            mailbox: None,
         }
     }
 
@@ -227,9 +232,10 @@ impl Program {
     async fn launch_parts(&mut self, mut parts: Vec<Part>) -> Result<u16, ProgramError> {
         let rules = self.plan.rules();
         let secret = self.plan.agreed.as_ref().map(AgreedValues::secret).transpose()?;
-        let version_rules =
-            VersionRules::of(rules, secret).map_err(|reason| self.plan.start_error(&reason))?;
+        let version_rules = VersionRules::of(rules, secret.clone())
+            .map_err(|reason| self.plan.start_error(&reason))?;
         self.wiring = Wiring::start(&self.plan, &parts).await?;
+        self.mailbox = self.wiring.mail_file.take().map(|file| Mailbox::new(file, secret));
         let once = self.plan.inherits.as_ref().and_then(|inherits| inherits.once.clone());
         if let Some(once) = &once {
             let host = parts.iter().find(|part| part.name == once.image);
@@ -498,6 +504,8 @@ impl Program {
 
     /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
     pub async fn stop(&mut self) {
+        // The other instances still have the work of this stop ahead.
+        self.mailbox = None;
         self.further.stop(Side::Later).await;
         if let Some(running) = &mut self.running {
             running.own.stop().await;

@@ -80,8 +80,8 @@ pub use dumps::DumpCause;
 pub use export::ExportFolder;
 pub use quorate_replica::checkpoints::PackedState;
 pub(crate) use scratch::ScratchFiles;
-pub use start::LastSwitch;
 pub(crate) use start::StartPoint;
+pub use start::{LastSwitch, running_rules};
 pub(crate) use switch::{DumpOrder, NextState};
 
 use super::{

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::{
-    net::{Ipv4Addr, Ipv6Addr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     ops::RangeInclusive,
 };
 
@@ -13,6 +13,9 @@ pub(crate) const BRIDGE_PEER_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xac11, 0, 0, 
 
 /// Where each image finds the name server, as under Docker.
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// Where each image finds a mail server that has a name of its own.
+const MAIL_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
 
 /// The ports that the kernel chooses. They lie above those that the tracer does.
 pub(crate) const EPHEMERAL_PORTS: RangeInclusive<u16> = 62_000..=u16::MAX;
@@ -53,6 +56,49 @@ pub(crate) struct Subnet {
     pub(crate) further: Vec<String>,
     /// Further names, none of which is another image's.
     pub(crate) aliases: Vec<(String, Position)>,
+    pub(crate) mail: Option<MailServer>,
+}
+
+/// The mail server for which a program is configured. The holder answers there, in each image.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct MailServer {
+    /// A name in lower case, or an IPv4 address.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+impl MailServer {
+    /// Reads `HOST:PORT`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (host, port) = text.split_once(':')?;
+        let is_label = |label: &str| {
+            let is_plain = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+            (1..=63).contains(&label.len()) && label.bytes().all(is_plain)
+        };
+        let is_valid = match host.parse::<Ipv4Addr>() {
+            Ok(address) => (1..224).contains(&address.octets()[0]),
+            // The C library would take a name of digits for an address.
+            Err(_) => {
+                host.len() <= 253
+                    && host.split('.').all(is_label)
+                    && host.contains(|letter: char| letter.is_ascii_lowercase())
+            }
+        };
+        let port = port.parse().ok().filter(|port| *port != 0)?;
+        is_valid.then(|| Self { host: host.to_owned(), port })
+    }
+
+    pub(crate) fn address(&self) -> Ipv4Addr {
+        let of_name = if self.host == "localhost" { Ipv4Addr::LOCALHOST } else { MAIL_SERVER };
+        self.host.parse().unwrap_or(of_name)
+    }
+
+    /// Whether a call to this target reaches it.
+    #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only a tracer uses it"))]
+    pub(crate) fn is_at(&self, target: SocketAddr) -> bool {
+        let is_local = self.host == "localhost" && target.ip() == Ipv6Addr::LOCALHOST;
+        target.port() == self.port && (target.ip() == self.address() || is_local)
+    }
 }
 
 impl Subnet {
@@ -68,6 +114,16 @@ impl Subnet {
         named.chain(self.aliases.iter().map(|(alias, position)| (alias.as_str(), *position)))
     }
 
+    /// Returns all names except `localhost`, with their addresses.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, Ipv4Addr)> {
+        let has_name = |server: &&MailServer| {
+            server.host != "localhost" && server.host.parse::<Ipv4Addr>().is_err()
+        };
+        let mail =
+            self.mail.iter().filter(has_name).map(|server| (&*server.host, server.address()));
+        self.named().map(|(name, position)| (name, position.address())).chain(mail)
+    }
+
     /// Finds an image by its name, in any letter case.
     pub(crate) fn find(&self, name: &str) -> Option<Position> {
         self.named().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, position)| position)
@@ -77,7 +133,7 @@ impl Subnet {
     pub(crate) fn add_aliases(&mut self, name: &str, aliases: &[String]) {
         let Some(position) = self.find(name) else { return };
         for alias in aliases {
-            if self.find(alias).is_none() {
+            if !self.hosts().any(|(name, _address)| name.eq_ignore_ascii_case(alias)) {
                 self.aliases.push((alias.clone(), position));
             }
         }
@@ -96,7 +152,8 @@ mod tests {
     fn an_address_does_not_depend_on_the_name_of_the_program() {
         for program in [None, Some("web".to_owned())] {
             let further = vec!["db".into(), "cache".into()];
-            let subnet = Subnet { program, further, aliases: vec![("store".into(), Position(1))] };
+            let aliases = vec![("store".into(), Position(1))];
+            let subnet = Subnet { program, further, aliases, mail: None };
             assert_eq!(subnet.find("Store"), subnet.find("db"));
             assert_eq!(subnet.find("Cache").unwrap().address().to_string(), "172.18.0.4");
             assert_eq!(subnet.find("web").is_some(), subnet.program.is_some());

@@ -18,11 +18,11 @@ use std::{
 
 const PROBES_MAX: usize = 64;
 
-/// How many of the newest entries are read. Ticks do not count, or a quiet weekend would leave a
-/// rehearsal nothing to ask.
+/// How many of the newest entries are read. Only clients' calls count, or a quiet weekend's ticks
+/// would leave a rehearsal nothing to ask.
 pub(super) const ENTRIES_MAX: u64 = 10_000;
 
-/// How many ticks are skipped, which is about a month of them.
+/// How many other entries are skipped, which is about a month of ticks.
 const TICKS_MAX: u64 = 250_000;
 
 /// The longest body of a `POST` that may be a read.
@@ -43,7 +43,7 @@ pub(super) trait LoggedCalls {
         let mut entry = entries.end;
         while entry > first && first > earliest {
             entry -= 1;
-            first -= u64::from(self.call(Index(entry)).is_some_and(|call| is_tick(&call.request)));
+            first -= u64::from(self.call(Index(entry)).is_none_or(|call| is_tick(&call.request)));
         }
         first..entries.end
     }

@@ -76,14 +76,16 @@ pub(super) struct Running {
 }
 
 impl Running {
-    async fn stop_after_saving(self, version: Digest) -> Result<(), Setback> {
+    /// Returns whether it has written any mail.
+    async fn stop_after_saving(self, version: Digest) -> Result<bool, Setback> {
         let Self { mut program, client, time, .. } = self;
         // A server may wait for its open connections before it exits.
         drop(client);
         try_stop(&mut program, version, time).await.map_err(|(stopped, text)| match stopped {
             Stopped::Lost => doubt("the machine has killed a process"),
             _ => Setback::Failure(text),
-        })
+        })?;
+        Ok(program.has_written_mail())
     }
 }
 
@@ -271,11 +273,13 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         }
         let mut running = self.running.take().ok_or_else(not_running)?;
         let baseline = running.baseline.take();
-        running.stop_after_saving(self.old).await?;
+        let has_mailed = running.stop_after_saving(self.old).await?;
         let mut changed = match baseline.zip(self.folders.as_ref()) {
             Some((baseline, folders)) => folders.changed_since(&baseline).map_err(doubt)?,
             None => ChangedFiles::default(),
         };
+        // Otherwise a contact form would hold every checkpoint.
+        changed.has_changed |= has_mailed;
         for folder in self.files.keep(&self.new).map_err(doubt)? {
             let is_of_image = |file: &OutsideFile| file.image.trim_end_matches('=') == folder.image;
             changed

@@ -11,7 +11,7 @@ use crate::{
     call::instance::ServiceInstance,
     layer2::Unbatcher,
     program::{
-        Mechanism, Program, ProgramError, ProgramPlan,
+        FilesError, MailSpool, Mechanism, Program, ProgramError, ProgramPlan,
         files::can_clone,
         states::{StartPoint, StrandedFiles, served::ServedFiles},
     },
@@ -53,6 +53,8 @@ pub(crate) struct OwnProgram {
     pub(crate) schedule: VersionSchedule,
     pub(crate) process: Program,
     pub(crate) served: ServedFiles,
+    spool: MailSpool,
+    mail_error: Option<String>,
     has_layer2: bool,
     read_routes: Vec<String>,
     /// Whether the program got a call since its start. Only then a switch keeps its files.
@@ -87,9 +89,13 @@ impl OwnProgram {
         read_routes: Vec<String>,
         metrics: Arc<InstanceMetrics>,
     ) -> Self {
+        let spool = MailSpool::beside(&plan.home);
+        spool.remove_unfinished();
         Self {
             schedule: VersionSchedule::new(plan.clone(), members),
             served: ServedFiles::of(&plan.home),
+            spool,
+            mail_error: None,
             process: Program::new(plan),
             has_layer2,
             read_routes,
@@ -148,6 +154,24 @@ impl OwnProgram {
             && !self.has_layer2
             && self.process.version_rules().behaviour.makes_up_turns
             && self.is_on_trial().await
+    }
+
+    /// Moves the mail of the calls before this entry to the spool. After an error, that stays due.
+    pub(crate) fn spool_mail(&mut self, end: Index) {
+        let error = self.move_mail(end).err().map(|error| error.to_string());
+        if let Some(error) = &error
+            && self.mail_error.as_ref() != Some(error)
+        {
+            warn!(error, code = "program-files", "the program's mail cannot be stored yet");
+        }
+        self.mail_error = error;
+    }
+
+    fn move_mail(&mut self, end: Index) -> Result<(), FilesError> {
+        while self.process.move_one_mail(end, &self.spool)? {
+            self.metrics.mails.inc();
+        }
+        Ok(())
     }
 
     /// Publishes its clock, unless its version is on trial.
@@ -327,6 +351,10 @@ impl OwnProgram {
         self.metrics.switch.begin(self.process.plan().switch_timeout());
         self.schedule.stop_for_switch(&mut self.process, &self.metrics.disk).await?;
         self.has_exited_unused = false;
+        // No replay repeats this mail after the switch.
+        self.move_mail(self.schedule.scanned())
+            .and_then(|()| self.spool.make_durable())
+            .map_err(ProgramError::from)?;
         if self.was_called && !self.has_layer2 {
             self.wait_for_next_version(history).await?;
         }

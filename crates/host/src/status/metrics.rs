@@ -95,6 +95,8 @@ pub struct InstanceMetrics {
     pub failures: Counter,
     /// The number of those that were answered only after the plain timeout.
     pub(crate) slow_calls: Counter,
+    /// The number of mails that were added to the spool.
+    pub mails: Counter,
 }
 
 #[derive(Debug, Default)]

@@ -98,6 +98,7 @@ pub(crate) struct NodeParts {
     pub(crate) followed: Option<Arc<Followed>>,
     pub(crate) aggregates: Aggregates,
     pub(crate) deliveries: Option<Arc<super::outbox::Deliveries>>,
+    pub(crate) mail: super::mail::PublishedMail,
     pub(crate) ordering_group: Option<Arc<OrderingGroup>>,
 }
 
@@ -376,6 +377,7 @@ impl Node {
             group: config.policy().group().map(|it| it.to_string()),
             groups: self.groups(),
             outbox: self.deliveries.as_ref().map(|it| it.status()),
+            mail: self.mail.status(audience),
             group_since: config.policies().split_index().map(|it| it.0),
             layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -427,6 +429,8 @@ impl Node {
             rules.shares_versions = self.config.file().instance.share_versions.is_some();
             rules.warnings.extend(instance.replay_warning());
             rules.warnings.extend(instance.timers.warning(rules.checkpoint_entries));
+            let has_mail = version.and_then(|it| store.rules_of(&it)?.mail).is_some();
+            rules.warnings.extend(self.mail.warnings(has_mail && self.config.relay().is_none()));
             rules.warnings.extend(changes);
             rules.warnings.extend(instance.stranded_warning(audience));
             rules.warnings.extend(instance.disk.warning());
@@ -704,6 +708,7 @@ impl Node {
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
         self.write_site_metrics(&latest, &mut metrics);
         self.write_outbox_metrics(&mut metrics);
+        self.mail.write_metrics(&mut metrics);
         self.write_problem_metrics(&mut metrics);
         quorate_host::write_metrics(self.status.instance(), &mut metrics);
         let help = "The program's system files that had changed since its last checkpoint when it \

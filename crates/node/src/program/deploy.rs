@@ -395,6 +395,10 @@ impl Node {
             return Err(Refusal::new(403, "deploy-not-signed", detail));
         }
         check_form(new, !self.config.layer2().is_empty())?;
+        if self.config.policy().group().is_some() {
+            let rules = ProfileChange::split(&new.run).unwrap_or_default().0.named();
+            rules.check_group().map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
+        }
         Ok(plan)
     }
 

@@ -29,7 +29,7 @@ use crate::{
     other_groups::{followed::Followed, sibling},
     peers::{carrier::BodyCarrier, pages::PageSender},
     program::{
-        checkpoints::vote_for_checkpoints, ticks::tick_for_timers,
+        checkpoints::vote_for_checkpoints, mail::send_mail, ticks::tick_for_timers,
         unused_versions::delete_unused_versions,
     },
     status::{NodeStatus, disk_use::DiskUse, evidence::Evidence, reachability::Reachability},
@@ -84,6 +84,7 @@ impl RunningEpoch {
             tasks::spawn(order_probes(epoch.node.clone()));
             tasks::spawn(vote_for_checkpoints(epoch.node.clone()));
             tasks::spawn(tick_for_timers(epoch.node.clone()));
+            tasks::spawn(send_mail(epoch.node.clone(), lasting.keys.cosigner()));
             tasks::spawn(delete_unused_versions(epoch.node.clone(), lasting.reader.clone()));
             let Node(parts) = &epoch.node;
             if let Some(deliveries) = parts.deliveries.clone() {
@@ -160,6 +161,7 @@ impl RunningEpoch {
             proposals: Default::default(),
             aggregates: Default::default(),
             deliveries: Deliveries::new(config, keys.cosigner()),
+            mail: Default::default(),
             disk_use: DiskUse::of(config.data()),
             tls: lasting.tls.clone(),
             covered: coverage.request.clone(),

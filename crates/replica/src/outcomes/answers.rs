@@ -4,6 +4,7 @@
 
 use crate::{
     epochs::approval,
+    mail,
     outcomes::{acceptance, deploy, outcome::Agreed},
     pipeline::execute::{ExecutionRules, key_reused, replay_table_full, signature_outside_window},
     ticks,
@@ -30,6 +31,19 @@ pub(crate) fn digest(answer: &Response) -> Digest {
     // Writing into a hash never fails.
     let _ = answer.serialize(&mut hash);
     hash.finish()
+}
+
+/// The answer that a replica gives instead of its instance: to the acceptance of a difference, and
+/// to a note on mail.
+#[must_use]
+pub fn recorded(request: &Request) -> Option<Response> {
+    acceptance::recorded(request).or_else(|| mail::recorded(request))
+}
+
+/// Whether the replicas have answered in that way. Older builds pass such a request to their
+/// instances, and what those executed must be replayed.
+fn is_recorded(Exchange { request, response }: &Exchange) -> bool {
+    recorded(request).is_some_and(|it| it.status == response.status && it.body == response.body)
 }
 
 /// Reduces an instance's answer to what a proof covers. Returns a 502 if no proof can cover it.
@@ -64,7 +78,7 @@ pub(crate) fn admitted(
     let one = |call: &Call| {
         let request = &call.request;
         let given = answers.next().flatten();
-        if let Some(recorded) = acceptance::recorded(request) {
+        if let Some(recorded) = recorded(request) {
             return Some(admit(rules, request, recorded));
         }
         let answer = admit(rules, request, given?);
@@ -106,7 +120,7 @@ pub fn differing_answer(
 #[must_use]
 pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     if deploy::is_deployment(chain, &exchange.request)
-        || acceptance::is_recorded(exchange)
+        || is_recorded(exchange)
         || approval::is_own_answer(exchange)
         || ticks::is_early(exchange)
     {
@@ -125,7 +139,7 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
 /// refused the request. [`admit`] lets no instance claim that, but early releases of rules V1 did.
 pub(crate) fn hides_call(chain: ChainRules, exchange: &Exchange) -> bool {
     let is_honest = is_unanswered(&exchange.response)
-        || acceptance::is_recorded(exchange)
+        || is_recorded(exchange)
         || approval::is_own_answer(exchange)
         || ticks::is_early(exchange);
     chain >= ChainRules::V2 && !is_honest && !was_called(chain, exchange)

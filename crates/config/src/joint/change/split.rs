@@ -8,6 +8,7 @@ use crate::{
     },
     member::{MemberFile, organisation},
 };
+use quorate_host::program::states::running_rules;
 use quorate_proof::{GroupId, NextEpoch, TenantRule, epochs::EpochKind};
 use quorate_replica::epochs::departure::enough_stay;
 use quorate_types::{FaultModel, ReplicaId};
@@ -100,7 +101,7 @@ impl Split {
 }
 
 fn children(config: &Config) -> Result<[GroupId; 2], ConfigError> {
-    check_no_outbox(config)?;
+    check_sends_nothing(config)?;
     match config.policies().group() {
         GroupId::ORDER => Err(refused("the ordering group cannot split")),
         group => group.children().ok_or_else(|| {
@@ -113,7 +114,10 @@ fn children(config: &Config) -> Result<[GroupId; 2], ConfigError> {
     }
 }
 
-fn check_no_outbox(config: &Config) -> Result<(), ConfigError> {
+fn check_sends_nothing(config: &Config) -> Result<(), ConfigError> {
+    if config.program().is_some_and(|plan| running_rules(plan).check_group().is_err()) {
+        return Err(refused("a service with --mail cannot split: both halves would send its mail"));
+    }
     let reason = "a group with an outbox cannot split: both halves would run each of its jobs";
     config.destinations().map_or(Ok(()), |_| Err(outbox::unsupported(reason)))
 }
@@ -156,7 +160,7 @@ pub(super) fn check(config: &Config, halves: &[Config]) -> Result<(), ConfigErro
     if keys(halves) != keys(std::slice::from_ref(config)) {
         return Err(refused("a split must keep all members, and add none"));
     }
-    halves.iter().chain([config]).try_for_each(check_no_outbox)?;
+    halves.iter().chain([config]).try_for_each(check_sends_nothing)?;
     halves.iter().try_for_each(check_covered)?;
     let mut shared = halves.iter().filter_map(Config::membership).map(|half| MembershipConfig {
         members: Vec::new(),

@@ -33,15 +33,33 @@ impl fmt::Display for MissingPorts {
     }
 }
 
+pub(super) const MAIL_TLS: &str = "the program tries TLS with its mail server, and sends no mail; \
+    turn that off in its settings, because Quorate answers there and uses TLS with your relay";
+
+/// Returns the advice for a call to `HOST:PORT`, if mail servers have that port.
+pub(super) fn mail_advice(target: &str) -> Option<String> {
+    let (host, port) = target.rsplit_once(':')?;
+    let remedy = match port {
+        "25" | "587" => format!("pass --mail {target}"),
+        "465" => format!("turn its TLS off, give it port 25, and pass --mail {host}:25"),
+        _ => return None,
+    };
+    Some(format!("the program tries to send mail to {target}; {remedy}"))
+}
+
 pub(super) fn refused_call(target: Option<String>) -> String {
     let target = target.as_deref().unwrap_or("another service, which the log names");
     format!(
         "the program tries to call {target}, but nothing leaves an instance's network; switch that \
-         off, add the server with --with, or move the call to an outbox"
+         off, add the server with --with, name a mail server with --mail, or move the call to an \
+         outbox"
     )
 }
 
 pub(super) fn loopback_call(port: u16, owner: Option<&str>) -> String {
+    if let (None, Some(advice)) = (owner, mail_advice(&format!("localhost:{port}"))) {
+        return advice;
+    }
     let remedy = match owner {
         Some(name) => format!("use the host name {name:?} instead"),
         None => "add that server with --with, or use its Unix socket".to_owned(),

@@ -131,6 +131,9 @@ pub struct ProfileChange {
     /// The dump scripts that change.
     #[serde(skip_serializing_if = "is_default")]
     pub dump: Option<DumpRules>,
+    /// The program's mail server.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mail: Change<String>,
     /// Has no effect. Only a copy of the running version changes it.
     #[serde(skip_serializing_if = "is_default")]
     pub again: Option<bool>,
@@ -178,7 +181,7 @@ impl ProfileChange {
             (2, named.root.is_some()),
             (3, named.env_file.is_some() || named.image.is_some()),
             (4, has_user || has_databases || named.has(Mechanism::Settle)),
-            (5, named.bundle.is_some()),
+            (5, named.bundle.is_some() || named.mail.is_some()),
         ];
         match needs.into_iter().rfind(|(_edition, is_needed)| *is_needed) {
             Some((edition, _)) => Self { folder: true, edition: self.edition.max(edition), ..self },
@@ -198,6 +201,7 @@ impl ProfileChange {
             root: change.root.apply(last.root),
             env_file: change.env_file.apply(last.env_file),
             bundle: change.bundle,
+            mail: change.mail.apply(last.mail),
             ..last
         }
     }
@@ -300,7 +304,7 @@ impl Profile {
         if !next.has(Mechanism::Trace) && change.own_ports == Change::Keep {
             next.own_ports.clear();
         }
-        next.mechanisms = Mechanism::complete(next.mechanisms);
+        let next = next.with_complete_mechanisms();
         next.check().and(Ok(next))
     }
 }

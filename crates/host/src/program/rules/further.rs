@@ -2,7 +2,10 @@
 
 use super::{preamble::is_default, profile::Profile, volumes::ImageRules};
 use crate::{
-    program::{ProfileChange, subnet::Subnet},
+    program::{
+        ProfileChange,
+        subnet::{MailServer, Subnet},
+    },
     text::parse_digest,
 };
 use serde::{Deserialize, Serialize};
@@ -184,7 +187,8 @@ impl Profile {
     /// Returns the images of its own network.
     pub(crate) fn subnet(&self) -> Subnet {
         let program = self.image.as_ref().and_then(|image| image.name.clone());
-        Subnet { program, further: self.further_names(), aliases: Vec::new() }
+        let mail = self.mail.as_deref().and_then(MailServer::parse);
+        Subnet { program, further: self.further_names(), aliases: Vec::new(), mail }
     }
 
     /// Checks its further images, and the rules that only a network of its own can follow.

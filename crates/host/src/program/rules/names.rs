@@ -17,6 +17,7 @@ const SERVICE_PORT_PREFIX: &str = "service-port-";
 const VOLUME_PREFIX: &str = "volume-";
 const USER_PREFIX: &str = "user-";
 const HOST_PREFIX: &str = "host-";
+const MAIL_PREFIX: &str = "mail-";
 const EDITION_PREFIX: &str = "edition-";
 
 impl Profile {
@@ -51,6 +52,9 @@ impl Profile {
                         FurtherImage::add_named(&mut rules.with, &name[further::PREFIX.len()..]);
                     added.ok_or_else(|| ProfileError(name.clone()))?;
                 }
+                other if other.starts_with(MAIL_PREFIX) => {
+                    rules.mail = Some(other[MAIL_PREFIX.len()..].to_owned())
+                }
                 IMAGE => _ = rules.image.get_or_insert_default(),
                 other if other.starts_with(SERVICE_PORT_PREFIX) => {
                     let port = other[SERVICE_PORT_PREFIX.len()..].parse();
@@ -82,8 +86,7 @@ impl Profile {
                 }
             }
         }
-        rules.mechanisms = Mechanism::complete(rules.mechanisms);
-        Ok(rules)
+        Ok(rules.with_complete_mechanisms())
     }
 
     /// Returns the names of the rules and the mechanisms.
@@ -107,6 +110,7 @@ impl Profile {
         let dump = self.dump.iter().flat_map(DumpRules::names);
         let further = self.with.iter().flat_map(FurtherImage::names);
         let inputs = root.chain(image).chain(env_file).chain(bundle).chain(further).chain(dump);
-        plain.chain(edition).chain(ports).chain(inputs).collect()
+        let mail = self.mail.iter().map(|server| format!("{MAIL_PREFIX}{server}"));
+        plain.chain(edition).chain(ports).chain(inputs).chain(mail).collect()
     }
 }

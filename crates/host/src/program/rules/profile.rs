@@ -72,6 +72,9 @@ pub struct Profile {
     /// How its databases are dumped.
     #[serde(skip_serializing_if = "is_default")]
     pub dump: Option<DumpRules>,
+    /// The `HOST:PORT` at which Quorate takes the program's mail.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mail: Option<String>,
     /// Gives the same program another hash, so that deploying it is a checkpoint.
     #[serde(skip_serializing_if = "is_default")]
     pub again: Option<bool>,
@@ -97,6 +100,7 @@ impl Profile {
         bundle: None,
         with: Vec::new(),
         dump: None,
+        mail: None,
         again: None,
         once: None,
     };
@@ -174,6 +178,7 @@ impl Profile {
             return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
         }
         self.check_bundle()?;
+        self.check_mail()?;
         self.check_inputs()?;
         self.image.iter().try_for_each(ImageRules::check)?;
         self.check_further()?;
@@ -253,8 +258,8 @@ impl Profile {
         if self.dump.is_some() || !self.with.is_empty() {
             return Err("layer 2 takes neither --dump nor --with");
         }
-        if self.has(Mechanism::Timers) {
-            return Err("layer 2 does not take the mechanism `timers`");
+        if self.has(Mechanism::Timers) || self.mail.is_some() {
+            return Err("layer 2 takes neither the mechanism `timers` nor --mail");
         }
         Ok(())
     }
@@ -268,7 +273,7 @@ impl Profile {
     /// Sets the mechanisms with those that they include, and the body rules.
     #[must_use]
     pub fn with(self, mechanisms: BTreeSet<Mechanism>, replace: Vec<BodyRule>) -> Self {
-        Self { mechanisms: Mechanism::complete(mechanisms), replace, ..self }
+        Self { mechanisms, replace, ..self }.with_complete_mechanisms()
     }
 
     /// Splits a stored command line into its rules and the line for the shell.

@@ -2,6 +2,7 @@
 
 use super::{
     Program,
+    mailbox::Mailbox,
     timeline::{ClockView, Pace, STOP_TIME, Timeline},
 };
 use crate::program::{Notice, ProgramPlan, messages::GuardMessage};
@@ -45,7 +46,8 @@ impl Program {
     /// Returns its clock, if ticks move that.
     pub(crate) fn ticking_clock(&self) -> Option<ClockView> {
         let timeline = self.timeline.as_ref()?;
-        self.running.as_ref()?.version_rules.has_ticks.then(|| timeline.view())
+        let is_due = self.mailbox.as_ref().is_some_and(Mailbox::lacks_call);
+        self.running.as_ref()?.version_rules.has_ticks.then(|| timeline.view(is_due))
     }
 
     /// Returns how long its timers have taken to make up their turns since its start.

@@ -55,16 +55,21 @@ pub(crate) struct Timeline(Arc<Mutex<Timers>>);
 
 /// Shows a program's clock to other threads, for as long as the program runs.
 #[derive(Clone, Debug)]
-pub(crate) struct ClockView(Weak<Mutex<Timers>>);
+pub(crate) struct ClockView {
+    timers: Weak<Mutex<Timers>>,
+    /// Whether it needs a call even without a timer.
+    is_due: bool,
+}
 
 impl ClockView {
     /// Returns `None` while timers may fire.
     pub(crate) fn read(&self) -> Option<ProgramClock> {
-        let timeline = self.0.upgrade()?;
+        let timeline = self.timers.upgrade()?;
         let timers = timeline.try_lock().ok()?;
         let in_millis = |time: Duration| UnixMillis(time.as_millis() as u64);
-        let deadline = timers.deadlines().first().copied().map(in_millis);
-        Some(ProgramClock { now: in_millis(timers.time.now), deadline })
+        let now = in_millis(timers.time.now);
+        let first = timers.deadlines().first().copied().map(in_millis);
+        Some(ProgramClock { now, deadline: if self.is_due { Some(now) } else { first } })
     }
 }
 
@@ -84,8 +89,8 @@ impl Timeline {
         })))
     }
 
-    pub(super) fn view(&self) -> ClockView {
-        ClockView(Arc::downgrade(&self.0))
+    pub(super) fn view(&self, is_due: bool) -> ClockView {
+        ClockView { timers: Arc::downgrade(&self.0), is_due }
     }
 
     pub(super) async fn lock(&self) -> MutexGuard<'_, Timers> {

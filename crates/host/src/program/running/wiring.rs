@@ -12,6 +12,7 @@ use crate::{
     program::{
         Author, InstanceAddress, ProgramError, ProgramPlan,
         address::AddressSearch,
+        mail_file::MailFile,
         port::{ExposedPorts, ProgramPorts},
         sandbox::{
             guard::ProcessRole,
@@ -43,6 +44,8 @@ pub(super) struct Wiring {
     exposed: ExposedPorts,
     /// The image that expects clients on each port.
     images_by_port: Vec<(u16, String)>,
+    /// Where the holder writes the program's mail, if it has any.
+    pub(super) mail_file: Option<MailFile>,
 }
 
 #[derive(Debug)]
@@ -78,11 +81,16 @@ impl ListenerView {
 }
 
 impl Holder {
-    async fn start(plan: &ProgramPlan, network: NetworkPlan) -> Result<Self, ProgramError> {
+    async fn start(
+        plan: &ProgramPlan,
+        network: NetworkPlan,
+        mail: Option<&MailFile>,
+    ) -> Result<Self, ProgramError> {
         let start = async {
             let (channel, input) = Inside::channel()?;
             let (reader, writer) = io::pipe()?;
-            let mut command = Command::from(ProcessRole::Holder(network.clone()).command()?);
+            let role = ProcessRole::Holder(network.clone(), mail.map(MailFile::path));
+            let mut command = Command::from(role.command()?);
             command.env_clear().stdout(writer.try_clone()?).stderr(writer);
             let process = Child::start_with_input(command, input.into())?;
             let log = plan.home.join(LOG_FILE);
@@ -106,14 +114,17 @@ impl Wiring {
             for service in parts.iter().filter_map(Part::service) {
                 subnet.add_aliases(&service.name, &service.aliases);
             }
-            wiring.holder = Some(Holder::start(plan, NetworkPlan::Own(subnet.clone())).await?);
+            let mail_file = subnet.mail.as_ref().map(|_server| MailFile::create(&plan.home));
+            wiring.mail_file = mail_file.transpose().map_err(|error| plan.start_error(&error))?;
+            let network = NetworkPlan::Own(subnet.clone());
+            wiring.holder = Some(Holder::start(plan, network, wiring.mail_file.as_ref()).await?);
             wiring.images_by_port = parts.iter().flat_map(Part::named_ports).collect();
             wiring.subnet = Some(subnet);
             return Ok(wiring);
         }
         if plan.author == Author::Rehearser {
             let shared = NetworkPlan::Shared { maps_user: behaviour.maps_user };
-            wiring.holder = Some(Holder::start(plan, shared).await?);
+            wiring.holder = Some(Holder::start(plan, shared, None).await?);
         }
         let exposed = ExposedPorts::claim(parts.iter().flat_map(|part| part.exposed.clone()));
         wiring.exposed = exposed.map_err(|error| plan.start_error(&error))?;

@@ -60,8 +60,8 @@ pub(crate) enum ProcessRole {
     Init(GuardedJob, Option<Sandbox>),
     /// The process that becomes an image's entrypoint, as process 1.
     First(GuardedJob, Sandbox),
-    /// The process that makes a private network, and holds it.
-    Holder(NetworkPlan),
+    /// The process that makes a private network, and holds it. It writes mail to that file.
+    Holder(NetworkPlan, Option<PathBuf>),
     /// A probe of a kernel feature.
     Probe(Probe),
 }
@@ -167,7 +167,7 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
         ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
         ProcessRole::Init(job, sandbox) => init(job, sandbox),
         ProcessRole::First(job, sandbox) => first::run(&job, &sandbox),
-        ProcessRole::Holder(plan) => holder::run(plan),
+        ProcessRole::Holder(plan, mail_file) => holder::run(plan, mail_file.as_deref()),
         ProcessRole::Probe(probe) => {
             let outcome = probe.run();
             let code = i32::from(outcome.is_err());

@@ -16,6 +16,7 @@
 //! | `holder` | runs that process |
 //! | `namespaces`, `links` | make the namespaces, and their devices and routes |
 //! | `names` | answers DNS queries |
+//! | `sink` | takes the program's mail |
 //! | `files` | writes what a program reads about its network |
 //! | `channel`, `inside` | carry descriptors to the replica, and use them there |
 
@@ -26,6 +27,7 @@ mod inside;
 mod links;
 mod names;
 pub(super) mod namespaces;
+mod sink;
 
 pub(crate) use inside::Inside;
 

@@ -7,7 +7,7 @@ use super::{
     manifest::{Form, Manifest, read_manifest},
     packed::read_head,
 };
-use crate::program::{FilesError, ProgramPlan, files, plan::InheritedFiles};
+use crate::program::{FilesError, Profile, ProgramPlan, files, plan::InheritedFiles};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
@@ -239,6 +239,14 @@ impl KeptStates {
     pub fn lacks_running_version(&self) -> bool {
         self.newest().is_some_and(|(manifest, _)| !self.versions().contains(&manifest.version))
     }
+}
+
+/// Returns the rules of the version that a replica with this configured program runs.
+#[must_use]
+pub fn running_rules(plan: &ProgramPlan) -> Profile {
+    let states = KeptStates::beside(&plan.home);
+    let stored = states.last_switch().and_then(|last| states.versions().rules_of(&last.running));
+    stored.unwrap_or_else(|| plan.rules().clone())
 }
 
 fn inode_of(folder: &Path) -> Option<u64> {

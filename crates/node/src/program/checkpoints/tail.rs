@@ -3,7 +3,8 @@
 use quorate_host::{CheckpointKind, CheckpointVote, CheckpointVoters, FAILURES_OF_OUTAGE};
 use quorate_proof::{ChainRules, Entry};
 use quorate_replica::{
-    answers::is_unanswered, deploy, reads::PROBE_PATH, ticks::may_delete_data, was_called,
+    answers::is_unanswered, deploy, mail::Note, reads::PROBE_PATH, ticks::may_delete_data,
+    was_called,
 };
 use quorate_types::{Committee, Index, LogItem, ReplicaId, UnixMillis};
 use std::collections::BTreeMap;
@@ -62,6 +63,7 @@ impl Tail {
         self.has_decision |= deploy::decided(chain, exchange).is_some();
         if self.first_request.is_none()
             && !deploy::is_deployment(chain, &exchange.request)
+            && !Note::is_in(&exchange.request)
             && (exchange.request.path != PROBE_PATH || may_delete_data(&exchange.request))
         {
             self.first_request = Entry::parse(&item.entry).ok().map(|entry| entry.time);

@@ -10,6 +10,7 @@ use quorate_proof::{Entry, Hardening, state_digest};
 use quorate_replica::{
     Signatures,
     entries::is_stripped,
+    mail::Note,
     reads::{PROBE_PATH, probe},
     replay::ANSWERS_KEPT,
     signatures::record_of,
@@ -112,7 +113,7 @@ impl Deadline {
         Ok(reader.size().min(first_since(reader, expiry)? + 1).max(erasable))
     }
 
-    /// Whether these entries hold a request that is neither a plain probe nor a vote.
+    /// Whether these entries hold a request that is no plain probe, no vote and no note on mail.
     fn has_request(&self, reader: &Reader, first: u64, end: u64) -> Result<bool, LogError> {
         if first >= end {
             return Ok(false);
@@ -122,6 +123,7 @@ impl Deadline {
             let is_own = |request: &Request| {
                 *request == Request { path: self.probe_path.clone(), ..probe(request.salt) }
                     && !may_delete_data(request)
+                    || Note::is_in(request)
                     || Acceptance::in_request(request)
                         .is_some_and(|vote| *request == vote.into_request(request.salt))
             };

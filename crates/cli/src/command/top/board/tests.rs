@@ -44,6 +44,7 @@ fn status(id: u16) -> Status {
         groups: Vec::new(),
         group_since: None,
         outbox: None,
+        mail: None,
         lanes: Vec::new(),
         layer2: None,
         log: None,

@@ -23,8 +23,8 @@ const DEVICES: &str = "/sys/class/net";
 
 /// Returns the paths and the texts of the files that name hosts.
 pub(in crate::program::sandbox) fn of_names(subnet: &Subnet) -> [(&'static str, String); 2] {
-    let line = |(name, position): (&str, Position)| format!("{} {name}\n", position.address());
-    let hosts = HOSTS_FILE.1.to_owned() + &String::from_iter(subnet.named().map(line));
+    let line = |(name, address)| format!("{address} {name}\n");
+    let hosts = HOSTS_FILE.1.to_owned() + &String::from_iter(subnet.hosts().map(line));
     let resolver = format!("nameserver {NAME_SERVER}\noptions ndots:0\n");
     [("/etc/hosts", hosts), ("/etc/resolv.conf", resolver)]
 }

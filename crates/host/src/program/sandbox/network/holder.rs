@@ -6,8 +6,9 @@ use super::{
     keep_only,
     names::NameServer,
     namespaces::Namespaces,
+    sink::MailSink,
 };
-use crate::program::subnet::Subnet;
+use crate::program::{mail_file::MailFile, subnet::Subnet};
 use landlock::{ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, Scope};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::{
@@ -18,6 +19,7 @@ use std::{
     convert::Infallible,
     io::{self, ErrorKind, stdin},
     os::fd::{AsFd, AsRawFd as _},
+    path::Path,
     process::exit,
 };
 
@@ -26,7 +28,11 @@ const BATCH: usize = 32;
 const _: () = assert!(BATCH <= channel::DESCRIPTORS_MAX);
 
 /// Runs this process as the holder.
-pub(in crate::program::sandbox) fn run(plan: NetworkPlan) -> io::Result<Infallible> {
+pub(in crate::program::sandbox) fn run(
+    plan: NetworkPlan,
+    mail_file: Option<&Path>,
+) -> io::Result<Infallible> {
+    let sink = mail_file.map(MailFile::open).transpose()?.map(MailSink::new);
     let network = match Namespaces::create(&plan).and_then(|made| confine().and(Ok(made))) {
         Ok(network) => network,
         Err(error) => {
@@ -41,11 +47,16 @@ pub(in crate::program::sandbox) fn run(plan: NetworkPlan) -> io::Result<Infallib
     });
     let channel = stdin();
     let servers = Vec::from_iter(network.images.iter().flat_map(|image| &image.name_server));
+    let listeners = Vec::from_iter(network.images.iter().flat_map(|image| &image.mail_listeners));
     let sources = servers.iter().map(AsFd::as_fd).chain([channel.as_fd()]);
+    let sources = sources.chain(listeners.iter().map(AsFd::as_fd));
     let mut sources = Vec::from_iter(sources.map(|source| PollFd::new(source, PollFlags::POLLIN)));
     loop {
         while poll(&mut sources, PollTimeout::NONE) == Err(nix::Error::EINTR) {}
         servers.iter().for_each(|socket| names.serve_one(socket));
+        if let Some(sink) = &sink {
+            listeners.iter().try_for_each(|listener| sink.accept_one(listener))?;
+        }
         match channel::receive(&channel) {
             Ok((family, _none)) => send_sockets(family)?,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}

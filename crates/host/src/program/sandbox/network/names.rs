@@ -46,7 +46,8 @@ impl NameServer {
         if name == "localhost" {
             return Some(Ipv4Addr::LOCALHOST);
         }
-        Some(self.subnet.find(name)?.address())
+        let mut hosts = self.subnet.hosts();
+        hosts.find(|(own, _address)| own.eq_ignore_ascii_case(name)).map(|(_own, address)| address)
     }
 
     fn respond(&self, query: &[u8]) -> Option<Response> {

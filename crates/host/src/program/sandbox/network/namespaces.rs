@@ -8,8 +8,8 @@ use super::{
 use crate::{
     listener::{LOOPBACK_DEVICE, SocketTables},
     program::subnet::{
-        BRIDGE_PEER, BRIDGE_PEER_V6, DEVICE, EPHEMERAL_PORTS, MTU, NAME_SERVER, PREFIX_BITS,
-        Position, Subnet,
+        BRIDGE_PEER, BRIDGE_PEER_V6, DEVICE, EPHEMERAL_PORTS, MTU, MailServer, NAME_SERVER,
+        PREFIX_BITS, Position, Subnet,
     },
 };
 use quorate_system::files::ignore_not_found;
@@ -20,7 +20,7 @@ use rustix::{
 use std::{
     fs::{self, File},
     io,
-    net::{SocketAddr, UdpSocket},
+    net::{Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
     os::fd::AsFd as _,
 };
 
@@ -44,6 +44,7 @@ pub(super) struct Namespace {
     pub(super) file: File,
     pub(super) tables: SocketTables,
     pub(super) name_server: Option<UdpSocket>,
+    pub(super) mail_listeners: Vec<TcpListener>,
     links: Links,
 }
 
@@ -84,6 +85,9 @@ impl Namespaces {
                 let _ = image.links.add_local(LOOPBACK_DEVICE, BRIDGE_PEER_V6.into());
             }
             image.name_server = Some(bind_name_server()?);
+            if let Some(server) = &subnet.mail {
+                image.listen_for_mail(server).map_err(context("the address of --mail"))?;
+            }
             images.insert(0, image);
         }
         Ok(Self { hub: Some(hub.file), images })
@@ -99,7 +103,27 @@ impl Namespace {
     fn enter_new() -> io::Result<Self> {
         let (file, links) = enter_new_namespace()?;
         links.raise(LOOPBACK_DEVICE).map_err(context("its loopback"))?;
-        Ok(Self { file, tables: SocketTables::open()?, name_server: None, links })
+        Ok(Self {
+            file,
+            tables: SocketTables::open()?,
+            name_server: None,
+            mail_listeners: Vec::new(),
+            links,
+        })
+    }
+
+    /// This process must be in it.
+    fn listen_for_mail(&mut self, server: &MailServer) -> io::Result<()> {
+        let address = server.address();
+        if !address.is_loopback() {
+            self.links.add_local(LOOPBACK_DEVICE, address.into())?;
+        }
+        self.mail_listeners.push(TcpListener::bind((address, server.port))?);
+        if server.host == "localhost" {
+            // The kernel may lack IPv6.
+            self.mail_listeners.extend(TcpListener::bind((Ipv6Addr::LOCALHOST, server.port)));
+        }
+        self.mail_listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))
     }
 }
 

@@ -48,6 +48,7 @@ impl OwnNetwork {
     pub(super) fn on_call(&self, target: SocketAddr, is_tcp: bool) -> Option<Notice> {
         let port = target.port();
         match target.ip() {
+            _ if self.subnet.mail.as_ref().is_some_and(|server| server.is_at(target)) => None,
             host if host.is_loopback() || host.is_unspecified() => {
                 let is_open = self.own_ports.contains(&port) || EPHEMERAL_PORTS.contains(&port);
                 let owner = self.other_ports.get(&port).cloned();
