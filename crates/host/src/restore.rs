@@ -44,7 +44,8 @@ use kind::InstanceKind;
 use own_program::OwnProgram;
 use quorate_ledger::Disk;
 use quorate_replica::{
-    answers::{recorded, slot_bytes_max},
+    acceptance,
+    answers::slot_bytes_max,
     instance::{
         CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin, Return,
     },
@@ -535,12 +536,15 @@ impl<D: Disk> Restorer<D> {
 
     /// Returns the answer to a request of which the instance must know nothing.
     async fn own_answer(&mut self, request: &Request) -> Option<Response> {
-        if let Some(program) = self.kind.program_mut()
-            && program.is_early_tick(request).await
-        {
-            return Some(Response::new(ticks::EARLY));
+        if let Some(program) = self.kind.program_mut() {
+            if program.is_early_tick(request).await {
+                return Some(Response::new(ticks::EARLY));
+            }
+            if let Some(answer) = program.answer_note(request) {
+                return Some(answer);
+            }
         }
-        recorded(request)
+        acceptance::recorded(request)
     }
 
     /// Executes a hint's calls and holds their answers, unless something else must come first. A

@@ -11,7 +11,7 @@ use crate::{
 use call_queue::{CallQueue, Work};
 use quorate_ledger::Disk;
 use quorate_replica::{
-    answers,
+    acceptance,
     instance::{Hint, is_last_call_unanswered},
 };
 use quorate_types::{Call, Slot};
@@ -70,8 +70,8 @@ impl Host {
 
     /// Queues a slot's calls for the instance. If the queue is full, they get no answers.
     pub fn call(&self, slot: Slot, calls: Arc<Vec<Call>>) {
-        // Acceptances and notes need no instance, so they do not wait for one.
-        let recorded: Vec<_> = calls.iter().map(|it| answers::recorded(&it.request)).collect();
+        // Acceptances need no instance, so they do not wait for one.
+        let recorded: Vec<_> = calls.iter().map(|it| acceptance::recorded(&it.request)).collect();
         if recorded.iter().all(Option::is_some) {
             return (self.on_answers)(slot, recorded);
         }
@@ -83,8 +83,8 @@ impl Host {
 
     /// Names the calls that follow the last ones, so that the instance need not idle in between.
     pub fn call_ahead(&self, hint: Hint) {
-        // A slot of those never reaches the host's thread, which would wait for it.
-        if hint.calls.iter().any(|call| answers::recorded(&call.request).is_none()) {
+        // A slot of acceptances never reaches the host's thread, which would wait for it.
+        if hint.calls.iter().any(|call| acceptance::recorded(&call.request).is_none()) {
             // If the queue is full, the instance is too far behind to go ahead.
             let _ = self.work.try_send(Work::CallAhead(hint));
         }

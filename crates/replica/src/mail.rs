@@ -21,8 +21,8 @@ mod sender;
 mod tests;
 
 pub use book::{MailBook, MailRecord};
-pub(crate) use note::recorded;
-pub use note::{MAIL_PATH, Note, Progress};
+pub(crate) use note::is_recorded;
+pub use note::{MAIL_PATH, Note, Progress, recorded};
 pub use sender::{MailAction, MailSender, TransferOutcome};
 
 use borsh::{BorshDeserialize, BorshSerialize};

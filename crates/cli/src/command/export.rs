@@ -1,13 +1,17 @@
 //! `quorate export`: writes the program's data to a folder, without the other members.
 
-use crate::{Console, Exit, Failure, files, notices::listener, runtime::block_on};
+use crate::{
+    Console, Exit, Failure, files,
+    notices::listener,
+    runtime::{block_on, stop_signal},
+};
 use quorate_audit::export::{Exported, export};
 use quorate_config::Config;
 use serde_json::json;
 use std::{
     fs,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -38,7 +42,7 @@ impl Export {
         let (Exported { entry, time }, summary) = files::create_one(&self.to, |dir| {
             let created = fs::DirBuilder::new().mode(0o700).create(dir);
             created.map_err(|error| Failure::file(&self.to, &error))?;
-            let exported = block_on(export(&config, dir, &listener(console)))??;
+            let exported = block_on(export_until_stopped(&config, dir, console))??;
             let summary = format!(
                 "the data of {} up to entry {}, of {}",
                 config.file().name,
@@ -51,6 +55,20 @@ impl Export {
         let json = json!({ "folder": self.to, "entry": entry.0, "time": time.0 });
         console.result(&json, format_args!("exported: {summary}"));
         Ok(Exit::Done)
+    }
+}
+
+/// A stop signal must leave no copy of the data.
+async fn export_until_stopped(
+    config: &Config,
+    to: &Path,
+    console: &Console,
+) -> Result<Exported, Failure> {
+    let listener = listener(console);
+    let stop = stop_signal()?;
+    tokio::select! {
+        exported = export(config, to, &listener) => Ok(exported?),
+        () = stop => Err(Failure::failed("stopped", "stopped before anything was exported")),
     }
 }
 

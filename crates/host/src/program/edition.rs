@@ -199,6 +199,10 @@ table! {
     makes_up_turns: Edition(5),
     /// Whether it can have an operators' command.
     runs_commands: Edition(5),
+    /// Whether its replica answers notes on mail.
+    knows_notes: Edition(5),
+    /// Whether browsers may keep a response with a validator, unless it says otherwise.
+    lets_files_be_kept: Edition(5),
 }
 
 impl Behaviour {

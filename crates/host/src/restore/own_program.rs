@@ -26,9 +26,10 @@ use crate::{
 use quorate_ledger::Disk;
 use quorate_replica::{
     instance::{CallLog as _, HarmlessReads, InstanceTracker},
+    mail,
     ticks::is_tick,
 };
-use quorate_types::{Call, Index, Request};
+use quorate_types::{Call, Index, Request, Response};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -154,6 +155,12 @@ impl OwnProgram {
             && !self.has_layer2
             && self.process.version_rules().behaviour.makes_up_turns
             && self.is_on_trial().await
+    }
+
+    /// Returns the answer to a note on mail. Older releases pass one to the program.
+    pub(crate) fn answer_note(&self, request: &Request) -> Option<Response> {
+        let knows_notes = |_: &_| self.process.version_rules().behaviour.knows_notes;
+        mail::recorded(request).filter(knows_notes)
     }
 
     /// Moves the mail of the calls before this entry to the spool. After an error, that stays due.

@@ -14,8 +14,8 @@ const SLOW_PAUSE: Duration = Duration::from_secs(600);
 /// The most sent mails of one member. Beyond that, its oldest ones are forgotten.
 const SENT_MAX: usize = 1_000_000;
 
-/// The most slow mails. A correct member has one at a time.
-const SLOW_MAX: usize = 100_000;
+/// The most slow mails of one member. A correct one has one at a time.
+const SLOW_MAX: usize = 10_000;
 
 /// One change of a book. Its driver stores each before it performs the next action.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
@@ -26,8 +26,8 @@ pub enum MailRecord {
     Horizon(UnixMillis),
     /// A member has noted it as sent.
     Sent(MailId, ReplicaId),
-    /// Nobody begins it until this time.
-    Slow(MailId, UnixMillis),
+    /// A member has noted it as slow, so nobody begins it until this time.
+    Slow(MailId, ReplicaId, UnixMillis),
     /// This member has sent it, and the log does not say so yet.
     Unnoted(MailId),
     /// This member's relay may have delivered it, so this member never tries again.
@@ -40,7 +40,7 @@ pub struct MailBook {
     next: Index,
     horizon: UnixMillis,
     sent: BTreeMap<ReplicaId, BTreeSet<MailId>>,
-    slow: BTreeMap<MailId, UnixMillis>,
+    slow: BTreeMap<ReplicaId, BTreeMap<MailId, UnixMillis>>,
     unnoted: BTreeSet<MailId>,
     abandoned: BTreeSet<MailId>,
     unstored: Vec<MailRecord>,
@@ -73,7 +73,9 @@ impl MailBook {
                     sent.pop_first();
                 }
             }
-            MailRecord::Slow(id, until) => _ = self.slow.insert(id, until),
+            MailRecord::Slow(id, member, until) => {
+                self.slow.entry(member).or_default().insert(id, until);
+            }
             MailRecord::Unnoted(id) => _ = self.unnoted.insert(id),
             MailRecord::Abandoned(id) => _ = self.abandoned.insert(id),
         }
@@ -90,7 +92,10 @@ impl MailBook {
             .sent
             .iter()
             .flat_map(|(member, all)| all.iter().map(|id| MailRecord::Sent(*id, *member)));
-        sent.chain(self.slow.iter().map(|(id, until)| MailRecord::Slow(*id, *until)))
+        let slow = self.slow.iter().flat_map(|(member, all)| {
+            all.iter().map(|(id, until)| MailRecord::Slow(*id, *member, *until))
+        });
+        sent.chain(slow)
             .chain(self.unnoted.iter().copied().map(MailRecord::Unnoted))
             .chain(self.abandoned.iter().copied().map(MailRecord::Abandoned))
             .chain([MailRecord::Horizon(self.horizon), MailRecord::Read(self.next)])
@@ -109,8 +114,8 @@ impl MailBook {
             match progress {
                 _ if !counts || self.is_noted(&id) => {}
                 Progress::Sent => self.add(MailRecord::Sent(id, member)),
-                Progress::Slow if self.slow.len() >= SLOW_MAX => {}
-                Progress::Slow => self.add(MailRecord::Slow(id, later(time, SLOW_PAUSE))),
+                Progress::Slow if self.slow.get(&member).map_or(0, BTreeMap::len) >= SLOW_MAX => {}
+                Progress::Slow => self.add(MailRecord::Slow(id, member, later(time, SLOW_PAUSE))),
             }
         }
     }
@@ -129,7 +134,7 @@ impl MailBook {
     }
 
     pub(super) fn is_in_transfer(&self, id: &MailId, time: UnixMillis) -> bool {
-        self.slow.get(id).is_some_and(|until| time < *until)
+        self.slow.values().filter_map(|all| all.get(id)).any(|until| time < *until)
     }
 
     pub(super) fn unnoted(&self) -> &BTreeSet<MailId> {
@@ -149,12 +154,11 @@ impl MailBook {
         self.sent.get(&member).map_or(0, BTreeSet::len)
     }
 
-    /// Forgets the mail that has expired at this time.
+    /// Forgets the mail that has expired at this time, which the log must have reached.
     pub fn forget_expired(&mut self, time: UnixMillis) {
         let is_alive = |id: &MailId| later(id.time, LIFETIME) >= time;
         let sets = self.sent.values_mut().chain([&mut self.unnoted, &mut self.abandoned]);
         sets.for_each(|set| set.retain(is_alive));
-        // This clock may be ahead of the log's.
-        self.slow.retain(|_id, until| later(*until, SLOW_PAUSE) >= time);
+        self.slow.values_mut().for_each(|all| all.retain(|_id, until| *until >= time));
     }
 }

@@ -1,12 +1,12 @@
 //! The request in which a member says which mail it has sent.
 //!
-//! Replicas answer it themselves, so it needs no instance. Only its signature counts.
+//! From edition 5 on, replicas answer it instead of the program. Only its signature counts.
 
 use super::MailId;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Cosigner, Domain};
 use quorate_proof::{Policy, SignatureCheck as _, Strict};
-use quorate_types::{ReplicaId, Request, Response, Salt, Signature, Wire as _};
+use quorate_types::{Exchange, ReplicaId, Request, Response, Salt, Signature, Wire as _};
 
 /// The path of notes. Gateways take no such request from clients.
 pub const MAIL_PATH: &str = "/.well-known/quorate/mail";
@@ -86,7 +86,13 @@ impl Note {
 }
 
 /// The answer that a replica gives instead of its instance, if the request is a note.
-pub(crate) fn recorded(request: &Request) -> Option<Response> {
+#[must_use]
+pub fn recorded(request: &Request) -> Option<Response> {
     let text = "the note on mail is in the log\n";
     Note::is_in(request).then(|| Response::new(200).with_body("text/plain; charset=utf-8", text))
+}
+
+/// Whether the replicas have answered in that way. An older edition's program gets the request.
+pub(crate) fn is_recorded(Exchange { request, response }: &Exchange) -> bool {
+    recorded(request).is_some_and(|it| it.status == response.status && it.body == response.body)
 }

@@ -247,7 +247,7 @@ fn a_note_counts_only_with_its_members_signature_and_is_no_call() {
         let note = Note { member: ReplicaId(member), items: vec![(id, Progress::Sent); count] };
         let request = note.clone().into_request(&policy, &cosigner, Salt([0; 16]));
         assert_eq!(Note::signed_in(&request, &policy), is_valid.then_some(note));
-        if let Some(response) = crate::answers::recorded(&request) {
+        if let Some(response) = recorded(&request) {
             assert!(!was_called(
                 ChainRules::NEWEST,
                 &Exchange { request: request.into(), response }
@@ -271,4 +271,16 @@ fn a_book_survives_its_compaction_and_forgets_only_expired_mail() {
     let book = MailBook::from_iter(book.records());
     let done = Vec::from_iter((1..8).filter(|time| book.is_done(&id(*time))));
     assert_eq!((done, book.next()), (vec![1, 4, 5, 6], Index(9)));
+}
+
+#[test]
+fn one_members_slow_notes_crowd_out_no_others() {
+    let id = |number| MailId { time: UnixMillis(0), tag: [0; 16], number };
+    let now = UnixMillis(TURN_MS * u64::from(MEMBERS));
+    let mut book = MailBook::default();
+    for (member, numbers) in [(BYZANTINE, 1..200_000), (ReplicaId(0), 0..1)] {
+        let items = numbers.map(|number| (id(number), Progress::Slow)).collect();
+        book.on_note(Note { member, items }, now, MEMBERS);
+    }
+    assert!(book.is_in_transfer(&id(0), now) && !book.is_in_transfer(&id(199_999), now));
 }

@@ -7,7 +7,7 @@
 //!    an auditor needs nothing else to check the signature.
 //! 2. A scope names entries and parts of their answers, never the new answer: a clock gives a
 //!    different one in every replay.
-//! 3. The signed scope is an ordinary request of the log. Every replica reports the same fixed
+//! 3. The signed scope is an ordinary request of the log. Every replica reports [`recorded`] as the
 //!    answer, whatever its instance does, so it is ordered while no instance serves. It changes no
 //!    rule of the chain, so it works on every chain.
 //! 4. Only the signature counts, not the answer in the log. Every reader checks the signature.
@@ -137,9 +137,15 @@ impl SignedScope {
 
 /// The answer that a replica gives instead of its instance, if the request is an acceptance.
 #[must_use]
-pub(crate) fn recorded(request: &Request) -> Option<Response> {
+pub fn recorded(request: &Request) -> Option<Response> {
     let answer = |_| Response::new(200).with_body("text/plain; charset=utf-8", RECORDED);
     SignedScope::in_request(request).map(answer)
+}
+
+/// Whether the replicas answered an exchange as an acceptance. Older builds pass such a request to
+/// their instances, and what those executed must be replayed.
+pub(crate) fn is_recorded(Exchange { request, response }: &Exchange) -> bool {
+    recorded(request).is_some_and(|it| it.status == response.status && it.body == response.body)
 }
 
 /// The valid acceptances in a part of the log.

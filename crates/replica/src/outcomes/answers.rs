@@ -33,19 +33,6 @@ pub(crate) fn digest(answer: &Response) -> Digest {
     hash.finish()
 }
 
-/// The answer that a replica gives instead of its instance: to the acceptance of a difference, and
-/// to a note on mail.
-#[must_use]
-pub fn recorded(request: &Request) -> Option<Response> {
-    acceptance::recorded(request).or_else(|| mail::recorded(request))
-}
-
-/// Whether the replicas have answered in that way. Older builds pass such a request to their
-/// instances, and what those executed must be replayed.
-fn is_recorded(Exchange { request, response }: &Exchange) -> bool {
-    recorded(request).is_some_and(|it| it.status == response.status && it.body == response.body)
-}
-
 /// Reduces an instance's answer to what a proof covers. Returns a 502 if no proof can cover it.
 #[must_use]
 pub fn admit(rules: &ExecutionRules, request: &Request, mut answer: Response) -> Response {
@@ -78,7 +65,7 @@ pub(crate) fn admitted(
     let one = |call: &Call| {
         let request = &call.request;
         let given = answers.next().flatten();
-        if let Some(recorded) = recorded(request) {
+        if let Some(recorded) = acceptance::recorded(request) {
             return Some(admit(rules, request, recorded));
         }
         let answer = admit(rules, request, given?);
@@ -120,7 +107,8 @@ pub fn differing_answer(
 #[must_use]
 pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     if deploy::is_deployment(chain, &exchange.request)
-        || is_recorded(exchange)
+        || acceptance::is_recorded(exchange)
+        || mail::is_recorded(exchange)
         || approval::is_own_answer(exchange)
         || ticks::is_early(exchange)
     {
@@ -139,7 +127,8 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
 /// refused the request. [`admit`] lets no instance claim that, but early releases of rules V1 did.
 pub(crate) fn hides_call(chain: ChainRules, exchange: &Exchange) -> bool {
     let is_honest = is_unanswered(&exchange.response)
-        || is_recorded(exchange)
+        || acceptance::is_recorded(exchange)
+        || mail::is_recorded(exchange)
         || approval::is_own_answer(exchange)
         || ticks::is_early(exchange);
     chain >= ChainRules::V2 && !is_honest && !was_called(chain, exchange)

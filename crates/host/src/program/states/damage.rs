@@ -72,7 +72,7 @@ impl KeptStates {
     }
 
     /// A state without a stored hash passes.
-    fn has_stored_hash(&self, manifest: &Manifest, folder: &Path) -> io::Result<bool> {
+    pub(super) fn has_stored_hash(&self, manifest: &Manifest, folder: &Path) -> io::Result<bool> {
         let (own, layout) = self.layouts_of(folder)?.into_iter().max().unzip();
         // Without an index, the hash of a new packing would depend on which versions are here.
         let can_pack =

@@ -11,6 +11,7 @@ use super::{KeptStates, retire::lock_folder};
 use crate::program::{
     FilesError,
     files::{self, ROOTS, copy_all, room::Room},
+    store_folder::shows_damage,
 };
 use std::{
     fs::{File, TryLockError},
@@ -72,6 +73,11 @@ impl ExportFolder {
     pub fn copy_newest_state(&self, own: &KeptStates) -> Result<(), FilesError> {
         let Some((manifest, folder)) = own.newest() else { return Ok(()) };
         let _lock = lock_folder(&folder)?;
+        if shows_damage(own.has_stored_hash(&manifest, &folder)) {
+            let reason = "the checkpoint's files differ from their hash; start the replica, which \
+                          repairs them, or export at another member";
+            return Err(FilesError::at(&folder)(io::Error::other(reason)));
+        }
         let roots = files::bytes_in(&own.versions().roots().path());
         if !self.has_room_for(files::bytes_in(&folder) * STATE_COPIES + roots) {
             return Err(FilesError::at(&self.path)(io::ErrorKind::StorageFull.into()));

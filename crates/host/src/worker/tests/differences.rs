@@ -3,10 +3,7 @@
 use super::*;
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{Origin, Policy, flat_policy};
-use quorate_replica::{
-    acceptance::{Scope, SignedScope},
-    answers::recorded,
-};
+use quorate_replica::acceptance::{Scope, SignedScope, recorded};
 use quorate_types::FaultModel;
 use std::{ops::Range, path::Path};
 

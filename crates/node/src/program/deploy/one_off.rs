@@ -88,7 +88,8 @@ impl Node {
         if let Some(result) = blocking(move || OneOffResult::read(&home, number)).await? {
             let start = result.output.len().saturating_sub(OUTPUT_BYTES_MAX);
             run.status = Some(result.status);
-            result.output[result.output.ceil_char_boundary(start)..].clone_into(&mut run.output);
+            let tail = (start..).find_map(|start| result.output.get(start..));
+            tail.unwrap_or_default().clone_into(&mut run.output);
             run.is_cut = start > 0;
         }
         Ok(run)

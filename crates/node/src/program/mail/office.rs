@@ -67,7 +67,7 @@ pub(super) struct Office {
 
 impl Office {
     pub(super) fn new(spool: MailSpool, config: &Config) -> Self {
-        let days = config.file().log.erase_after_days.map(u64::from);
+        let days = config.file().log.erase_after_days;
         let erasure = days.map(|days| Duration::from_secs(days.saturating_mul(24 * 60 * 60)));
         Self {
             journal: Journal::of(spool.path()),
@@ -149,22 +149,26 @@ impl Office {
         log: &PublishedLog,
     ) -> io::Result<Vec<Task>> {
         let now = self.began.elapsed();
-        self.journal.store(&mut sender.book)?;
+        // A full disk must not keep mail from expiring.
+        let stored = self.journal.store(&mut sender.book);
         let added = node.status.instance().map_or(0, |instance| instance.mails.get());
         if now >= self.sweep_at && self.listed != Some(added) {
             self.add_new_files(sender)?;
             self.listed = Some(added);
         }
-        let has_read_all = read_notes(&mut sender.book, &node.config, log)?;
+        let has_read_all = read_notes(&mut sender.book, &node.config, log);
         if now >= self.sweep_at {
             self.sweep(sender)?;
             node.mail.publish(self.status(sender, &node.config));
             self.sweep_at = now + SWEEP_PAUSE;
         }
+        let has_read_all = stored.and(has_read_all)?;
         if now >= self.rewrite_at {
-            sender.book.forget_expired(wall_clock());
+            // A clock that is days ahead would forget notes that a replay still needs.
+            sender.book.forget_expired(wall_clock().min(newest_time(log)?));
             self.journal.rewrite(&mut sender.book)?;
             self.rewrite_at = now + REWRITE_PAUSE;
+            self.listed = None;
         }
         if !has_read_all || !node.status.latest().readiness.is_ready() {
             return Ok(Vec::new());
@@ -184,12 +188,21 @@ impl Office {
                 continue;
             }
             // A replay adds a damaged file again. It also adds mail that was sent long ago.
-            let mail = MailSpool::read(&path)?;
+            let mail = match MailSpool::read(&path) {
+                Ok(mail) => mail,
+                Err(error) => {
+                    warn!(%error, code = "program-files", "a mail cannot be read yet");
+                    continue;
+                }
+            };
             let recipients = mail.iter().flat_map(|mail| &mail.recipients);
             let mut ids = Vec::from_iter(recipients.map(|(id, _address)| *id));
             let written = mail.as_ref().zip(ids.first()).map(|(mail, id)| (mail.entry, id.time));
             first = first.into_iter().chain(written).min();
             ids.retain(|id| !self.has_expired(id));
+            if ids.is_empty() && written.is_some() {
+                info!(file = ?path.file_name(), "the program has written an expired mail");
+            }
             let path = Arc::<Path>::from(path);
             for id in &ids {
                 sender.add(*id);
@@ -260,6 +273,11 @@ impl Office {
 
 fn time_of(item: &LogItem) -> io::Result<UnixMillis> {
     Ok(Entry::parse(&item.entry).map_err(io::Error::other)?.time)
+}
+
+fn newest_time(log: &PublishedLog) -> io::Result<UnixMillis> {
+    let newest = log.items(Index(log.size().saturating_sub(1))).next().and_then(Result::ok);
+    newest.map_or(Ok(UnixMillis(0)), |(_entry, item)| time_of(&item))
 }
 
 /// Reads new entries, once there has been any mail. Returns whether it has reached the log's end.

@@ -14,7 +14,7 @@ use lettre::{
 use quorate_config::Config;
 use quorate_host::program::SpooledMail;
 use quorate_replica::mail::{MailId, MailSender, TransferOutcome};
-use std::{error::Error, fmt::Display, fs, sync::Arc, time::Duration};
+use std::{error::Error, fmt::Display, fs, iter, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long a relay may take for the login, and for an envelope.
@@ -131,13 +131,22 @@ pub(super) async fn transfer(
     if let Err(error) = opened.unwrap_or_else(|_elapsed| Err(RelayError::timed_out())) {
         return failed(TransferOutcome::Refused, error);
     }
-    match timeout_at(deadline, relay.0.message(&with_proper_line_ends(&mail.body))).await {
+    // Before the last line, the relay cannot have delivered anything.
+    let mut is_written = false;
+    let last = iter::from_fn(|| {
+        is_written = true;
+        None
+    });
+    let parts = iter::once(with_proper_line_ends(&mail.body)).chain(last);
+    let ended = timeout_at(deadline, relay.0.message_iter(parts)).await;
+    let unanswered = if is_written { TransferOutcome::Unknown } else { TransferOutcome::Refused };
+    match ended {
         Ok(Ok(_reply)) => (Event::Transferred(id, TransferOutcome::Sent, None), Some(relay)),
         Ok(Err(error)) if error.status().is_some() => {
             failed(TransferOutcome::Refused, error.into())
         }
-        Ok(Err(error)) => failed(TransferOutcome::Unknown, error.into()),
-        Err(_elapsed) => failed(TransferOutcome::Unknown, RelayError::timed_out()),
+        Ok(Err(error)) => failed(unanswered, error.into()),
+        Err(_elapsed) => failed(unanswered, RelayError::timed_out()),
     }
 }
 
