@@ -112,6 +112,7 @@ pub struct Client {
     signatures: Arc<KnownSignatures>,
     known: Arc<KnownPolicies>,
     tolerance: Tolerance,
+    patience: Duration,
 }
 
 impl Client {
@@ -133,6 +134,7 @@ impl Client {
             has_layer2,
             signatures: Arc::default(),
             tolerance: Tolerance::default(),
+            patience: Duration::ZERO,
         }
     }
 
@@ -185,6 +187,13 @@ impl Client {
     pub fn allowing_longer(mut self, extra: Duration) -> Self {
         self.options.deadline = self.options.deadline.saturating_add(extra);
         self
+    }
+
+    /// Once an attempt has timed out, the request may be running. Retries it under its key until
+    /// this time after its start, for a caller that would otherwise repeat it under another one.
+    #[must_use]
+    pub fn following_up_for(self, patience: Duration) -> Self {
+        Self { patience, ..self }
     }
 
     /// The trusted policy.

@@ -20,6 +20,7 @@
 //! | [`receipt`] | the results on a chain with layer 2, where [`Assurance`] tells a promise from a proof |
 //! | [`transport`] | plain HTTP, without retries or verification |
 //! | `budget`, `signatures` | limiting the memory for responses; remembering valid signatures |
+//! | `decoding` | undoing a gateway's compression |
 //! | `restarts` | waiting while the service's program restarts |
 //! | [`mod@line`], [`tls`] | connections, and trusted certificate authorities |
 //! | `certificate` | descriptions of TLS certificate errors |
@@ -31,6 +32,7 @@ pub mod answer;
 mod budget;
 mod certificate;
 pub mod client;
+mod decoding;
 pub mod key;
 pub mod line;
 pub mod pins;

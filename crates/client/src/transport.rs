@@ -2,6 +2,7 @@
 
 use crate::{
     budget::{Budget, ChargedBody},
+    decoding::Decoder,
     line::Connector,
     restarts::Restarts,
     tls::Authorities,
@@ -15,7 +16,10 @@ use hyper_util::{
     client::legacy::Client as Pool,
     rt::{TokioExecutor, TokioTimer},
 };
-use quorate_proof::{ReceivedResponse, SentRequest};
+use quorate_proof::{
+    ReceivedResponse, SentRequest,
+    delivery::{ACCEPT_GZIP, COMPRESSED_BYTES_MAX},
+};
 use std::{error::Error, fmt, sync::Arc, time::Duration};
 use thiserror::Error;
 use tokio::time::{Instant, timeout};
@@ -42,6 +46,8 @@ pub fn describe_unexpected(endpoint: &Endpoint, response: &ReceivedResponse) -> 
 pub(crate) struct Transport {
     pool: Pool<Connector, Full<Bytes>>,
     bytes_max: usize,
+    /// Only gateways are asked to compress.
+    asks_for_gzip: bool,
     pub(crate) restarts: Option<Arc<Restarts>>,
     pub(crate) budget: Option<Budget>,
 }
@@ -144,7 +150,7 @@ impl Transport {
             .http1_max_headers(HEADER_LINES_MAX)
             .http2_only(http2)
             .build(Connector::new(authorities.clone(), http2));
-        Self { pool, bytes_max, restarts: None, budget: None }
+        Self { pool, bytes_max, asks_for_gzip: true, restarts: None, budget: None }
     }
 
     /// Returns a transport with the same connections, and another limit for response bodies.
@@ -171,8 +177,11 @@ impl Transport {
         request: &SentRequest,
         limit: ExchangeTimeout,
     ) -> Result<Received, TransportError> {
-        let (mut pending, mut started) =
-            (self.pool.request(build_request(endpoint, request)?), Instant::now());
+        let mut request = build_request(endpoint, request)?;
+        if self.asks_for_gzip {
+            request.headers_mut().insert(ACCEPT_GZIP, HeaderValue::from_static("gzip"));
+        }
+        let (mut pending, mut started) = (self.pool.request(request), Instant::now());
         let timed_out = |bytes| TransportError::TimedOut(limit.for_bytes(bytes));
         let response = match (timeout(limit.for_bytes(0), &mut pending).await, &self.restarts) {
             (Ok(response), _) => response,
@@ -186,28 +195,41 @@ impl Transport {
             },
         };
         let remaining = |bytes| limit.for_bytes(bytes).saturating_sub(started.elapsed());
-        let (head, mut incoming) = response.map_err(|error| transport_error(&error))?.into_parts();
+        let (mut head, mut incoming) =
+            response.map_err(|error| transport_error(&error))?.into_parts();
+        let mut decoder = match self.asks_for_gzip {
+            true => Decoder::of_gateway(&mut head.headers),
+            false => Decoder::plain(),
+        };
         let declared = incoming.size_hint().upper().and_then(|it| usize::try_from(it).ok());
-        let (mut body, expected) =
-            (ChargedBody::default(), declared.unwrap_or(usize::MAX).min(self.bytes_max));
+        let expected = match decoder.is_plain() {
+            true => declared.unwrap_or(usize::MAX).min(self.bytes_max),
+            false => COMPRESSED_BYTES_MAX.min(self.bytes_max),
+        };
+        let broken = |error: &dyn Error| TransportError::Broken(error.to_string());
+        let mut body = ChargedBody::default();
         loop {
             let received = body.bytes.len();
             let next = async {
                 body.make_room(self.budget.as_ref(), expected).await;
-                incoming.frame().await
+                if decoder.received.is_empty() {
+                    let frame = incoming.frame().await?;
+                    return Some(
+                        frame.map(|it| decoder.received = it.into_data().unwrap_or_default()),
+                    );
+                }
+                Some(Ok(()))
             };
-            let Some(frame) =
-                timeout(remaining(received), next).await.map_err(|_| timed_out(received))?
-            else {
-                break;
-            };
-            let frame = frame.map_err(|error| TransportError::Broken(error.to_string()))?;
-            let data = frame.into_data().unwrap_or_default();
-            if data.len() > self.bytes_max - received {
+            let next = timeout(remaining(received), next).await.map_err(|_| timed_out(received))?;
+            let Some(result) = next else { break };
+            result.map_err(|error| broken(&error))?;
+            let data = decoder.step().map_err(|error| broken(&error))?;
+            if data.len() > expected - received {
                 return Ok(Received::TooLarge { status: head.status.as_u16() });
             }
             body.bytes.extend_from_slice(&data);
         }
+        decoder.finish(&mut head.headers, body.bytes.len()).map_err(|error| broken(&error))?;
         let fields = head
             .headers
             .iter()
@@ -241,7 +263,7 @@ impl PlainClient {
     /// Creates a client that reads bodies of up to `bytes_max`.
     #[must_use]
     pub fn new(authorities: &Authorities, bytes_max: usize) -> Self {
-        Self(Transport::new(authorities, false, bytes_max))
+        Self(Transport { asks_for_gzip: false, ..Transport::new(authorities, false, bytes_max) })
     }
 
     /// Sends a request once.

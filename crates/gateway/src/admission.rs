@@ -25,7 +25,8 @@ use http::{
 };
 use quorate_proof::{
     ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, RequestRules, joined_fields,
-    public_url::FORWARDED, read::READ, repeated::is_harmless, split_target,
+    passing::request_header_passes, public_url::FORWARDED, read::READ, repeated::is_harmless,
+    split_target,
 };
 use quorate_system::locked;
 use quorate_types::{Refusal, Request, Salt};
@@ -174,6 +175,11 @@ impl Admission {
         let name = self.authorities.first().map_or("", String::as_str);
         partial.digests.check(&request, name)?;
         Ok(request)
+    }
+
+    /// Whether a request header can reach the service.
+    pub(crate) fn may_pass(&self, name: &HeaderName) -> bool {
+        request_header_passes(name.as_str()) || self.covered_names.contains(name)
     }
 
     /// Returns the public URLs, one per line, or `None` if none is configured.

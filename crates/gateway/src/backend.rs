@@ -48,9 +48,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
         std::future::ready(())
     }
 
-    /// Returns when the program's last restart for a checkpoint or a deployment ended, or when it
-    /// will at the latest. A request's timeout counts from then.
-    fn switch_end(&self) -> Option<std::time::Instant> {
+    /// Returns when the instances last executed requests, or when their restart for a checkpoint or
+    /// a deployment ends at the latest. A request's timeout counts from then.
+    fn busy_until(&self) -> Option<std::time::Instant> {
         None
     }
 

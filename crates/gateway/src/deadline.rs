@@ -1,4 +1,4 @@
-//! Limits the wait for a certified response. A program's checkpoint or deployment extends it.
+//! Limits the wait for a certified response. The instances' work extends it, as does a switch.
 
 use std::{pin::pin, time::Duration};
 use tokio::time::{Instant, timeout_at};
@@ -6,15 +6,15 @@ use tokio::time::{Instant, timeout_at};
 /// How often a waiting request looks whether the switch has ended.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
-/// A switch that begins this long after a request does not extend its wait. Otherwise frequent
-/// checkpoints would keep a lost request waiting forever.
+/// Work that begins this long after a request does not extend its wait. Otherwise a busy
+/// service would keep a lost request waiting forever.
 const EXTENDING_MAX: Duration = Duration::from_secs(300);
 
 /// Waits for a response until `limit` has passed, both from now and from
-/// [`switch_end`](crate::Backend::switch_end).
+/// [`busy_until`](crate::Backend::busy_until).
 pub async fn wait_for_response<T>(
     limit: Duration,
-    switch_end: impl Fn() -> Option<std::time::Instant>,
+    busy_until: impl Fn() -> Option<std::time::Instant>,
     response: impl Future<Output = T>,
 ) -> Option<T> {
     let (began, mut response) = (Instant::now(), pin!(response));
@@ -23,7 +23,7 @@ pub async fn wait_for_response<T>(
         if let Ok(response) = timeout_at(wake, &mut response).await {
             return Some(response);
         }
-        let (now, extended) = (Instant::now(), Instant::from_std(switch_end()?) + limit);
+        let (now, extended) = (Instant::now(), Instant::from_std(busy_until()?) + limit);
         deadline =
             if now < began + limit + EXTENDING_MAX { extended } else { deadline.min(extended) };
         wake = Some(deadline.min(now + POLL_PERIOD)).filter(|it| *it > now)?;

@@ -4,7 +4,8 @@
 use crate::{
     admission::{self, Admission, HeaderFilter},
     backend::ResourceBody,
-    codes, coding,
+    browser, codes, coding,
+    compression::compress,
     config::{ConfigError, GatewayConfig},
     connection::{Connection, InFlightRequest, Responder},
     counters::Counters,
@@ -110,12 +111,14 @@ impl Frontend {
         Ok(request)
     }
 
-    /// Converts the result of a request to the HTTP response.
+    /// Converts the result of a request to the HTTP response. `was_passed_on` says whether its
+    /// handler may have given it to the service.
     pub(crate) async fn finish(
         &self,
         result: Result<(Reply, Option<InFlightRequest>), Refusal>,
         head: &Parts,
         body: &mut Incoming,
+        was_passed_on: bool,
     ) -> Response<Full<Bytes>> {
         let result = result.and_then(|(reply, mut in_flight)| {
             if let Some(request) = in_flight.as_mut().filter(|_| head.method != Method::HEAD) {
@@ -124,8 +127,20 @@ impl Frontend {
             Ok((reply, in_flight))
         });
         let ((mut response, mut bytes), in_flight) = match result {
-            Ok(reply) => reply,
-            Err(refusal) => (self.refuse(&refusal, head, body).await, None),
+            Ok((mut reply, in_flight)) => {
+                if was_passed_on {
+                    compress(&self.admission, &head.headers, &mut reply).await;
+                }
+                (reply, in_flight)
+            }
+            Err(refusal) => {
+                let mut reply = self.refuse(&refusal, head, body).await;
+                if browser::is_navigation(&head.headers) {
+                    let may_have_effect = was_passed_on && refusal.code != "overloaded";
+                    reply = browser::as_page(reply, &refusal, head, may_have_effect);
+                }
+                (reply, None)
+            }
         };
         if head.method == Method::HEAD && !bytes.is_empty() {
             // hyper would send the body over HTTP/2, which is a protocol error.

@@ -253,7 +253,7 @@ async fn order<B: Backend>(
     {
         return Ok(TimedResponse { proven, timing: Timing::default() });
     }
-    wait_for_response(limit, || backend.switch_end(), backend.submit(request)).await.ok_or_else(
+    wait_for_response(limit, || backend.busy_until(), backend.submit(request)).await.ok_or_else(
         || {
             let detail = format!("no certified response within {} ms", limit.as_millis());
             codes::CERTIFY_TIMEOUT.refusal(detail)

@@ -26,6 +26,8 @@
 //! | `integrity` | finds and checks the request's digest and signature |
 //! | [`backend`] | the interface to the replica |
 //! | `response` | builds the HTTP response for a certified response or a refusal |
+//! | `browser` | recognises browsers, and shows them a refusal as a page |
+//! | `compression` | compresses responses |
 //! | `date` | formats the `Date` header |
 //! | `cost` | exposes `response` to a benchmark |
 //! | `well_known` | parses the paths under `/.well-known/quorate/` |
@@ -36,8 +38,10 @@
 
 mod admission;
 pub mod backend;
+mod browser;
 pub mod codes;
 mod coding;
+mod compression;
 pub mod config;
 mod connection;
 mod cors;
@@ -74,6 +78,7 @@ pub use backend::{
     Backend, CommandRun, NewAcceptance, NewVersion, RecordedAcceptance, Rehearsal, RemovedFiles,
     Resource, ResourceBody, StagedVersion, TimedResponse, Timing, UnusedStart, withheld_refusal,
 };
+pub use browser::is_browser_request;
 pub use codes::{Code, explain};
 pub use coding::decompress;
 pub use config::{ConfigError, GatewayConfig};

@@ -45,7 +45,7 @@ pub struct Limits {
     /// How long a client may accept no bytes of a response before the gateway disconnects it.
     pub write_timeout_ms: u64,
     /// How long a request may wait for its certificate (504). A retry with the same key gets the
-    /// response later. The wait for a program's checkpoint or deployment does not count.
+    /// response later. Time in which the instances work or restart does not count.
     pub certify_timeout_ms: u64,
     /// How long open requests may continue after a shutdown begins.
     pub shutdown_grace_ms: u64,

@@ -139,6 +139,7 @@ impl<H: Handler> Listener<H> {
         connection: &Arc<Connection>,
         head: &Parts,
         body: &mut Incoming,
+        was_passed_on: &mut bool,
     ) -> Result<(Reply, Option<InFlightRequest>), Refusal> {
         let Shared { handler, frontend, stopping } = &*self.0;
         if let Some(reply) = frontend.check_head(connection, head)? {
@@ -160,6 +161,7 @@ impl<H: Handler> Listener<H> {
         let mut body_permit = in_flight.body_permit();
         let request = frontend.read_request(head, body, &mut body_permit).await?;
         let permits = Permits { version: head.version, in_flight, body_permit };
+        *was_passed_on = true;
         let (reply, in_flight) = handler.forward(call, request, permits).await?;
         frontend.counters.count_proven();
         Ok((reply, Some(in_flight)))
@@ -176,8 +178,9 @@ impl<H: Handler> Responder for Listener<H> {
             let frontend = &self.0.frontend;
             frontend.counters.count_request();
             let (head, mut body) = request.into_parts();
-            let result = self.handle(&connection, &head, &mut body).await;
-            frontend.finish(result, &head, &mut body).await.map(Body::new)
+            let mut was_passed_on = false;
+            let result = self.handle(&connection, &head, &mut body, &mut was_passed_on).await;
+            frontend.finish(result, &head, &mut body, was_passed_on).await.map(Body::new)
         })
     }
 }

@@ -44,7 +44,12 @@ pub(crate) type Reply = (Response<()>, Bytes);
 /// Returns the name and value of each preference (RFC 7240) that has a value.
 pub(crate) fn preferences(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).filter_map(|preference| {
+    values.flat_map(preferences_in)
+}
+
+/// Like [`preferences`], for one line.
+pub(crate) fn preferences_in(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split(',').filter_map(|preference| {
         let (name, value) = preference.split(';').next()?.split_once('=')?;
         Some((name.trim(), value.trim().trim_matches('"')))
     })

@@ -7,6 +7,7 @@
 //! | `epoch` | tells when the epoch has begun, and when it has ended |
 //! | `evidence` | stores evidence against other replicas |
 //! | `deadlines` | warns if the peers erase requests sooner |
+//! | `work` | tracks whether the instances execute a slot |
 //! | `disk_use` | measures the data folder and the free space |
 //! | `disk_watch` | notices a disk that is full, or does not answer |
 
@@ -18,6 +19,7 @@ mod epoch;
 pub(crate) mod evidence;
 pub(crate) mod reachability;
 pub(crate) mod readiness;
+mod work;
 
 use crate::{
     link::Links,
@@ -56,6 +58,7 @@ pub(crate) struct NodeStatus {
     pub(crate) reachability: Reachability,
     pub(crate) deadlines: deadlines::PeerDeadlines,
     pub(crate) barrier: Arc<BarrierMetrics>,
+    pub(crate) work: work::InstanceWork,
     /// The size of the newest head whose certificate is in the log.
     pub(crate) stored_size: watch::Sender<u64>,
     executed: Mutex<VecDeque<ExecutedAt>>,
@@ -142,6 +145,7 @@ impl NodeStatus {
             reachability,
             deadlines: Default::default(),
             barrier,
+            work: Default::default(),
             stored_size: watch::Sender::new(0),
             executed: Mutex::default(),
             instance,

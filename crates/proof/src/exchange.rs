@@ -93,7 +93,7 @@ pub fn with_defaults(response: Response, coverage: &Coverage) -> Response {
         let matching = given.iter_mut().filter(|(field, _)| field.eq_ignore_ascii_case(name));
         fields.extend(matching.map(std::mem::take).map(normalised));
         if name == "cache-control" && fields.len() == before {
-            fields.push((name.to_owned(), "no-store, no-transform".to_owned()));
+            fields.push((name.to_owned(), crate::delivery::CACHING_OF_OTHERS.to_owned()));
         }
     }
     let body = if has_body("", status) { body } else { Vec::new().into() };

@@ -10,6 +10,7 @@
 //! | [`coverage`] | the headers that an exchange covers, and `Quorate-Covers` |
 //! | [`exchange`] | a request and its response as one RFC 9421 signature base; its salted hash |
 //! | [`passing`] | the headers that pass between clients and the service |
+//! | [`delivery`] | the headers about caching and compression |
 //! | [`public_url`] | the URL at which a client reached the service |
 //! | [`request_check`] | the form that replicas require of a request |
 //! | [`request_rules`] | how a request names its signer, and excludes unsigned headers |
@@ -48,6 +49,7 @@ pub mod checkpoint;
 pub mod client_signature;
 pub mod cosignature;
 pub mod coverage;
+pub mod delivery;
 pub mod entry;
 pub mod epochs;
 pub mod exchange;

@@ -318,7 +318,8 @@ fn is_tracing(name: &str) -> bool {
 
 /// Whether a request header passes. Its name may contain only letters, digits and hyphens, because
 /// CGI, WSGI and similar interfaces treat `X_Forwarded_For` as `X-Forwarded-For`.
-pub(crate) fn request_header_passes(name: &str) -> bool {
+#[must_use]
+pub fn request_header_passes(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_stripped = matches!(
         name,

@@ -30,6 +30,9 @@ use upstream::VerifyingUpstream;
 const POLICY_HELP: &str =
     "The policy to trust [default: $QUORATE_POLICY, or the policy pinned for one of the gateways]";
 
+/// A gateway waits for as long while the instances work.
+const BROWSER_PATIENCE: Duration = Duration::from_secs(300);
+
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate proxy --policy policy.txt https://a.example https://b.example\n  \
@@ -149,6 +152,7 @@ impl Proxy {
             health,
             url,
             upstream::UpstreamOptions {
+                patience: self.max_time.map_or(BROWSER_PATIENCE, |_given| Duration::ZERO),
                 max_age_s: self.max_age,
                 wait: self.wait,
                 read: self.read,

@@ -197,10 +197,10 @@ where
 {
     let (start, mut attempts, mut failures) =
         (Instant::now(), Attempts::new(call, endpoints), Vec::new());
-    let remaining = || client.options.deadline.saturating_sub(start.elapsed());
+    let mut deadline = client.options.deadline;
     while let Some(first) = attempts.endpoints.first().cloned() {
         let mut next = Client { endpoints: attempts.endpoints.clone(), ..client.clone() };
-        next.options.deadline = remaining();
+        next.options.deadline = deadline.saturating_sub(start.elapsed());
         if attempts.given.is_none() {
             next.tolerance = next.tolerance.accepting_first_answer(false);
         }
@@ -214,7 +214,17 @@ where
                 let is_spoiled = errors.iter().any(|(_, error)| {
                     matches!(error.clone().into().code(), "field-unbound" | KEY_REUSED)
                 });
+                let is_passing = errors.last().is_some_and(|it| it.1.clone().into().is_passing());
                 failures.extend(errors);
+                let may_be_running = failures.iter().any(|(_, error)| {
+                    matches!(error.clone().into().code(), "timed-out" | "certify-timeout")
+                });
+                let pause = Duration::from_secs(BUSY_PAUSE_S.into());
+                if is_passing && may_be_running && start.elapsed() + pause < client.patience {
+                    deadline = client.patience.min(start.elapsed() + client.options.deadline);
+                    tokio::time::sleep(pause).await;
+                    continue;
+                }
                 if is_spoiled && attempts.replace_key() { continue } else { break }
             }
         };
@@ -232,7 +242,7 @@ where
         let refused = attempts.refusal(code, response);
         let pause = refused.retry_after_s.map(|it| Duration::from_secs(it.into()));
         failures.push((endpoint.clone(), SendError::Refused(Box::new(refused)).into()));
-        if let Some(pause) = pause.filter(|it| *it < remaining()) {
+        if let Some(pause) = pause.filter(|it| start.elapsed() + *it < deadline) {
             attempts.endpoints.rotate_left(1);
             tokio::time::sleep(pause).await;
         } else if !attempts.replace_key() {

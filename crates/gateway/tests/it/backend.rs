@@ -142,6 +142,12 @@ fn execute(map: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
             .with_field("set-cookie", "b=2")
             .with_field("x-uncovered", "never sent")
             .with_body("text/plain", "two cookies"),
+        ("POST", "/text") => {
+            let lines = str::from_utf8(&request.body).unwrap().split('|');
+            let pairs = lines.map(|line| line.split_once(':').unwrap());
+            let fields = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+            Response { status: 200, fields, body: "tea, ".repeat(1_000).into() }
+        }
         ("GET" | "HEAD", "/page") => Response::new(200)
             .with_field("vary", "Accept-Encoding")
             .with_field("link", "</page/2>; rel=\"next\"")

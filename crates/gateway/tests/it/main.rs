@@ -2,6 +2,7 @@
 
 mod attacks;
 mod backend;
+mod browsers;
 mod client;
 mod end_to_end_headers;
 #[path = "../../../proof/tests/it/example.rs"]

@@ -24,7 +24,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
 use quorate_gateway::{is_internal_path, may_reach_internal_path};
-use quorate_proof::{ChainRules, Coverage, Hardening, PublicUrl, passing, public_url::FORWARDED};
+use quorate_proof::{
+    ChainRules, Coverage, Hardening, PublicUrl, delivery::CACHING_OF_FILES, passing,
+    public_url::FORWARDED,
+};
 use quorate_replica::ticks::{self, is_tick};
 use quorate_types::{Call, Request, Response};
 use std::time::Duration;
@@ -267,7 +270,11 @@ impl ServiceInstance {
         Ok(match body {
             Ok(Some(body)) => {
                 let body = self.normalize_body(&call.request, &head, body);
-                self.covered_response(&head, body)
+                let mut response = self.covered_response(&head, body);
+                if self.version.behaviour.lets_files_be_kept {
+                    let_browsers_keep(&call.request, &mut response);
+                }
+                response
             }
             Ok(None) => self.covered_response(&head, self.too_long.clone()),
             Err(error) => self.uncoverable(format!("its body cannot be decompressed: {error}")),
@@ -512,6 +519,15 @@ fn is_json(content_type: &HeaderValue) -> bool {
     let Ok(value) = content_type.to_str() else { return false };
     let media = value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     media == "application/json" || media.ends_with("+json")
+}
+
+/// Without this, a file would get the default of all other responses, which nobody may keep.
+fn let_browsers_keep(request: &Request, response: &mut Response) {
+    let has = |name| response.field(name).is_some();
+    let is_file = response.status == 304 || has("etag") || has("last-modified");
+    if matches!(request.method.as_str(), "GET" | "HEAD") && is_file && !has("cache-control") {
+        response.fields.push(("cache-control".to_owned(), CACHING_OF_FILES.to_owned()));
+    }
 }
 
 #[cfg(test)]

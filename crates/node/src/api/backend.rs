@@ -314,7 +314,7 @@ impl Node {
         getrandom::fill(&mut salt)
             .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
         let limit = self.config.file().limits.certify_timeout().max(OWN_REQUEST_TIMEOUT);
-        wait_for_response(limit, || self.switch_end(), self.submit(build(Salt(salt))))
+        wait_for_response(limit, || self.busy_until(), self.submit(build(Salt(salt))))
             .await
             .transpose()
     }
@@ -515,6 +515,10 @@ impl Drop for TicketGuard<'_> {
 }
 
 impl Node {
+    pub(super) fn busy_until(&self) -> Option<std::time::Instant> {
+        self.switch_end().max(self.status.work.last_moment())
+    }
+
     pub(super) fn switch_end(&self) -> Option<std::time::Instant> {
         self.status.instance()?.switch.end()
     }

@@ -192,7 +192,7 @@ impl Node {
             let detail = format!("no certified response within {} ms", limit.as_millis());
             codes::CERTIFY_TIMEOUT.refusal(detail)
         };
-        Ok(wait_for_response(limit, || self.switch_end(), self.submit(request))
+        Ok(wait_for_response(limit, || self.busy_until(), self.submit(request))
             .await
             .ok_or_else(late)??
             .proven)

@@ -67,6 +67,7 @@ impl Backend for CurrentNode {
         if !node.config.layer2().is_empty() {
             super::repeated::check_may_be_forced(&request)?;
         }
+        node.status.work.check_backlog(node.switch_end())?;
         let certified = Index(node.status.certified_size());
         let attempt = |node: Node| {
             let (request, since) = (request.clone(), since.replace(certified));
@@ -111,8 +112,8 @@ impl Backend for CurrentNode {
         shorter
     }
 
-    fn switch_end(&self) -> Option<Instant> {
-        self.0.borrow().switch_end()
+    fn busy_until(&self) -> Option<Instant> {
+        self.0.borrow().busy_until()
     }
 
     async fn status(&self) -> Status {

@@ -143,6 +143,7 @@ impl Outlet {
             self.fatal.halt(error.code(), error.to_string());
         }
         drop(log);
+        self.status.work.end_before(from.0 + items.len() as u64);
         self.with_host(Host::on_log_grown);
         self.read_instance.advance(from.0 + items.len() as u64);
     }
@@ -158,6 +159,8 @@ impl Outlet {
             return;
         }
         self.status.stored_size.send_replace(certificate.head.size);
+        // A fetched state replaces entries that are never appended.
+        self.status.work.end_before(certificate.head.size);
         if certificate.record.epoch == self.epoch {
             let _ = self.status.epoch.begun.set(());
         }
@@ -232,6 +235,7 @@ impl barrier::Outlet<Action> for Outlet {
                 }
             }
             Action::Truncate { size } => {
+                self.status.work.end_before(u64::MAX);
                 if let Err(error) = self.log.truncate(size) {
                     self.fatal.halt(error.code(), error.to_string());
                 }
@@ -248,7 +252,10 @@ impl barrier::Outlet<Action> for Outlet {
                     debug!(%error, code = error.code(), "a seal was not stored");
                 }
             }
-            Action::Call { slot, calls } => self.with_host(|host| host.call(slot, calls)),
+            Action::Call { slot, calls } => self.with_host(|host| {
+                self.status.work.begin(&calls);
+                host.call(slot, calls);
+            }),
             Action::CallAhead(hint) => self.with_host(|host| host.call_ahead(hint)),
             Action::Resume { slot, may_execute } => {
                 self.with_host(|host| host.resume(slot, may_execute))

@@ -15,7 +15,9 @@ use quorate_client::{
     SendError, Unanswered,
     receipt::{NOT_FINAL, NOT_LEADING},
 };
-use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
+use quorate_gateway::{
+    Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes, is_browser_request,
+};
 use quorate_proof::{
     GroupId, MembershipLine, Policy, PublicUrl, ReadKind, RequestRules, SentRequest, Strict,
     Tolerance, aggregate,
@@ -44,6 +46,7 @@ struct Inner {
     per_mebibyte: Duration,
     url: ServiceUrl,
     health: Arc<GatewayHealth>,
+    patience: Duration,
     max_age_s: Option<u64>,
     wait: Wait,
     prefers_aggregate: bool,
@@ -54,6 +57,8 @@ struct Inner {
 
 /// What the proxy asks of the gateways.
 pub(super) struct UpstreamOptions {
+    /// For so long, a browser's request is followed up. A person would send a form again.
+    pub(super) patience: Duration,
     /// A response whose agreed time is older than this is refused.
     pub(super) max_age_s: Option<u64>,
     pub(super) wait: Wait,
@@ -69,7 +74,7 @@ impl VerifyingUpstream {
         url: ServiceUrl,
         options: UpstreamOptions,
     ) -> Self {
-        let UpstreamOptions { max_age_s, wait, read, prefers_aggregate } = options;
+        let UpstreamOptions { patience, max_age_s, wait, read, prefers_aggregate } = options;
         let counters = OnceLock::new();
         let promises = Promises::default();
         Self(Arc::new(Inner {
@@ -77,6 +82,7 @@ impl VerifyingUpstream {
             per_mebibyte,
             url,
             health,
+            patience,
             max_age_s,
             wait,
             promises,
@@ -158,11 +164,16 @@ impl Inner {
         let ambiguous = rule.and_then(|it| it.check(&request, true).err());
         let is_write = !matches!(request.method.as_str(), "GET" | "HEAD");
         let form = short_proof_form(policy, &request, self.prefers_aggregate);
+        let fields = request.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let is_browser = request.signature.is_none() && is_browser_request(fields);
+        let patience = if is_browser { self.patience } else { Duration::ZERO };
         let call = call(request, &policy.origin().name, self.wait, form);
         let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
-        let extended = (mebibytes > 0)
-            .then(|| self.client.clone().allowing_longer(self.per_mebibyte * mebibytes));
+        let extended = (mebibytes > 0 || is_browser).then(|| {
+            let client = self.client.clone().following_up_for(patience);
+            client.allowing_longer(self.per_mebibyte * mebibytes)
+        });
         let client = extended.as_ref().unwrap_or(&self.client);
         let result = match self.reads.as_ref().map(|it| it.kind(&self.client, &call)) {
             Some(kind) => client.read(&order, call, kind).await,

@@ -296,3 +296,23 @@ async fn from_edition_5_on_the_seed_depends_on_the_secret() {
     );
     assert_ne!(seed(5, Some(1)).await, seed(5, Some(2)).await);
 }
+
+#[tokio::test]
+async fn from_edition_5_on_a_browser_may_keep_a_file_that_says_nothing_about_that() {
+    for (edition, method, head, caching) in [
+        (5, "GET", "200 OK\r\nETag: \"1\"", Some(CACHING_OF_FILES)),
+        (5, "HEAD", "200 OK\r\nLast-Modified: then", Some(CACHING_OF_FILES)),
+        (5, "GET", "304 Not Modified", Some(CACHING_OF_FILES)),
+        (5, "GET", "200 OK\r\nETag: \"1\"\r\nCache-Control: no-store", Some("no-store")),
+        (5, "GET", "200 OK", None),
+        (5, "PUT", "200 OK\r\nETag: \"1\"", None),
+        (4, "GET", "200 OK\r\nETag: \"1\"", None),
+    ] {
+        let bytes = format!("HTTP/1.1 {head}\r\nContent-Length: 0\r\n\r\n").into_bytes();
+        let fake = FakeInstance::start(move |_, _| Behaviour::ReplyAndClose(bytes.clone())).await;
+        let mut instance = instance_of(&fake, rules_v2());
+        instance.version.behaviour = crate::program::edition::Behaviour::of_edition(edition);
+        let answer = instance.call(&call(method, "/", "")).await.unwrap();
+        assert_eq!(answer.field("cache-control"), caching, "{edition} {method} {head}");
+    }
+}

@@ -1,0 +1,137 @@
+//! Compresses responses, after their proofs.
+//!
+//! Older verifiers refuse `Content-Encoding`, and many libraries offer gzip by themselves. So only
+//! a browser gets gzip, and a client that asks with [`ACCEPT_GZIP`].
+
+use crate::{admission::Admission, browser::is_from_browser, response::Reply};
+use bytes::Bytes;
+use flate2::{Compression, GzBuilder};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, StatusCode,
+    header::{
+        ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH,
+        CONTENT_TYPE, LAST_MODIFIED, VARY,
+    },
+};
+use quorate_proof::{
+    delivery::{ACCEPT_GZIP, CACHING_OF_FILES, CACHING_OF_OTHERS, COMPRESSED_BYTES_MAX},
+    idempotency,
+    repeated::is_harmless,
+};
+use std::{
+    io::{self, Write as _},
+    num::NonZero,
+    ops::RangeInclusive,
+    sync::LazyLock,
+    thread::available_parallelism,
+    time::Duration,
+};
+use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
+
+const BODY_BYTES: RangeInclusive<usize> = 1024..=COMPRESSED_BYTES_MAX;
+
+/// A random length makes it slower to learn a secret from compressed lengths.
+const PADDING_BYTES_MAX: u32 = 100;
+
+/// After so long without a free core, the plain body is sent.
+const WAIT_MAX: Duration = Duration::from_millis(250);
+
+static CORES: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, NonZero::get)));
+
+/// Types that a site's files have, and its pages do not. WOFF is compressed already.
+const FILE_TYPES: [&str; 10] = [
+    "text/css",
+    "text/javascript",
+    "application/javascript",
+    "application/x-javascript",
+    "application/wasm",
+    "application/vnd.ms-fontobject",
+    "image/svg+xml",
+    "font/ttf",
+    "font/otf",
+    "font/collection",
+];
+
+/// Compresses a service's response, if the client can decode it, and its length reveals no secret.
+pub(crate) async fn compress(admission: &Admission, request: &HeaderMap, reply: &mut Reply) {
+    let (response, body) = reply;
+    if !BODY_BYTES.contains(&body.len()) || response.status() != StatusCode::OK {
+        return;
+    }
+    let headers = response.headers_mut();
+    let is_browser = is_from_browser(request);
+    let asking = if is_browser { ACCEPT_ENCODING } else { HeaderName::from_static(ACCEPT_GZIP) };
+    if !items(request, &asking).any(|coding| allows_gzip(&coding))
+        || !may_compress(headers, || is_anonymous(admission, request))
+    {
+        return;
+    }
+    let Some(compressed) = gzip(body.clone()).await.filter(|it| it.len() < body.len()) else {
+        return;
+    };
+    *body = compressed;
+    headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    if headers.contains_key(CONTENT_LENGTH) {
+        headers.insert(CONTENT_LENGTH, body.len().into());
+    }
+    // A cache must not serve it to others. A verifying client removes this line again.
+    headers.append(VARY, asking.into());
+    if is_browser {
+        // Both refer to the plain body.
+        headers.insert(ACCEPT_RANGES, HeaderValue::from_static("none"));
+        headers.remove("content-digest");
+    }
+}
+
+/// Returns the items of a list, in lower case.
+fn items(headers: &HeaderMap, name: &HeaderName) -> impl Iterator<Item = String> {
+    let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).map(|item| item.trim().to_ascii_lowercase())
+}
+
+fn allows_gzip(coding: &str) -> bool {
+    let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
+    let weight = weight.trim().strip_prefix("q=").and_then(|it| it.parse::<f32>().ok());
+    name.trim() == "gzip" && weight.is_none_or(|it| it > 0.0)
+}
+
+/// A compressed length can reveal a secret that stands beside an attacker's text (BREACH).
+fn may_compress(response: &HeaderMap, is_anonymous: impl FnOnce() -> bool) -> bool {
+    let content_type = items(response, &CONTENT_TYPE).next().unwrap_or_default();
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    let has_file_type = FILE_TYPES.contains(&media_type);
+    let is_text = has_file_type
+        || media_type.starts_with("text/")
+        || ["/json", "+json", "/xml", "+xml"].iter().any(|end| media_type.ends_with(end));
+    let caching = response.get(CACHE_CONTROL);
+    let is_default = caching.is_some_and(|it| it == CACHING_OF_FILES || it == CACHING_OF_OTHERS);
+    let is_forbidden =
+        !is_default && items(response, &CACHE_CONTROL).any(|it| it == "no-transform");
+    let would_compress = items(response, &VARY).any(|name| name == ACCEPT_ENCODING.as_str());
+    let is_file = has_file_type && response.contains_key(LAST_MODIFIED);
+    is_text && !is_forbidden && (would_compress || is_file || is_anonymous())
+}
+
+/// Whether a request has no credential, which any header can be, and no other site has caused it.
+fn is_anonymous(admission: &Admission, request: &HeaderMap) -> bool {
+    request.iter().all(|(name, value)| match name.as_str() {
+        "sec-fetch-site" => value == "none" || value == "same-origin",
+        "signature" => false,
+        "accept" | "accept-language" | "upgrade-insecure-requests" | idempotency::HEADER => true,
+        text => text.starts_with("if-") || is_harmless(text) || !admission.may_pass(name),
+    })
+}
+
+async fn gzip(plain: Bytes) -> Option<Bytes> {
+    let core = timeout(WAIT_MAX, CORES.acquire()).await.ok()?;
+    let padding = getrandom::u32().ok()? % (PADDING_BYTES_MAX + 1);
+    let work = move || {
+        let _core = core;
+        let builder = GzBuilder::new().filename(vec![b'a'; padding as usize]);
+        let mut encoder = builder.write(Vec::new(), Compression::default());
+        encoder.write_all(&plain)?;
+        io::Result::Ok(encoder.finish()?.into())
+    };
+    spawn_blocking(work).await.ok()?.ok()
+}
