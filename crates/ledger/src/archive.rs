@@ -211,7 +211,7 @@ fn end_certificate<D: Disk>(
     let Some(newest) = log.certificate_up_to(size_max)?.filter(|it| it.head.size > first) else {
         return Ok(None);
     };
-    let full = log.index_reaching_bytes(Index(first), PART_BYTES)?;
+    let full = log.index_reaching_restored_bytes(Index(first), PART_BYTES)?;
     let earlier = log.certificate_covering(full)?.filter(|it| it.head.size < newest.head.size);
     Ok(Some(earlier.unwrap_or(newest)))
 }

@@ -21,6 +21,11 @@ const VERSION: u16 = 2;
 const PRUNED_VERSION: u16 = 3;
 /// The version of the mark once wide groups of certificates are freed. 0.5.0 refuses it.
 const SPARSE_VERSION: u16 = 4;
+/// The version of the mark once exchanges may refer to earlier bodies. 0.8.0 refuses it. Its flags
+/// say what the earlier versions did.
+const REFERENCES_VERSION: u16 = 5;
+const PRUNED_FLAG: u8 = 1;
+const SPARSE_FLAG: u8 = 2;
 
 /// The owner of a data folder. A folder of another chain or replica is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -60,6 +65,8 @@ pub(crate) struct Header {
     pub(crate) pruned: bool,
     /// For a mark: whether wide groups of certificates may be missing too.
     pub(crate) sparse: bool,
+    /// For a mark: whether exchanges may refer to earlier bodies.
+    pub(crate) references: bool,
     /// For a segment, snapshot or archive file: the number that identifies it.
     pub(crate) number: u64,
     /// For a segment: the oldest segment that was still needed when this one was started.
@@ -87,6 +94,7 @@ impl Header {
             owner,
             pruned: false,
             sparse: false,
+            references: false,
             number: 0,
             oldest_needed: 0,
             previous_length: 0,
@@ -98,7 +106,11 @@ impl Header {
         bytes[..4].copy_from_slice(MAGIC);
         bytes[4] = self.kind as u8;
         bytes[5] = self.flags;
-        let version = if self.sparse {
+        let version = if self.references {
+            bytes[5] =
+                (u8::from(self.pruned) * PRUNED_FLAG) | (u8::from(self.sparse) * SPARSE_FLAG);
+            REFERENCES_VERSION
+        } else if self.sparse {
             SPARSE_VERSION
         } else if self.pruned {
             PRUNED_VERSION
@@ -123,9 +135,12 @@ impl Header {
             return Err(HeaderError::Damaged);
         }
         let version = u16::from_le_bytes([bytes[6], bytes[7]]);
-        let pruned = match version {
-            VERSION => false,
-            PRUNED_VERSION | SPARSE_VERSION if bytes[4] == FileKind::Mark as u8 => true,
+        let is_mark = bytes[4] == FileKind::Mark as u8;
+        let missing = match version {
+            VERSION => 0,
+            PRUNED_VERSION if is_mark => PRUNED_FLAG,
+            SPARSE_VERSION if is_mark => PRUNED_FLAG | SPARSE_FLAG,
+            REFERENCES_VERSION if is_mark => bytes[5],
             version => return Err(HeaderError::Version(version)),
         };
         let chain = std::str::from_utf8(&bytes[8..24])
@@ -144,8 +159,9 @@ impl Header {
             kind,
             flags: bytes[5],
             owner,
-            pruned,
-            sparse: version == SPARSE_VERSION,
+            pruned: missing & PRUNED_FLAG != 0,
+            sparse: missing & SPARSE_FLAG != 0,
+            references: version == REFERENCES_VERSION,
             number: u64_at(bytes, 28),
             oldest_needed: u64_at(bytes, 36),
             previous_length: u64_at(bytes, 44),

@@ -46,7 +46,9 @@ pub mod wal;
 pub use disk::{Disk, DiskError};
 pub use file_disk::FileDisk;
 pub use format::Owner;
-pub use log::{Log, LogError, LogReader, OpenedLog, PrunePoint, Seal, SpaceReclaimer, SyncPoint};
+pub use log::{
+    Log, LogError, LogReader, OpenedLog, PrunePoint, Repeats, Seal, SpaceReclaimer, SyncPoint,
+};
 pub use memory_disk::MemoryDisk;
 pub use snapshots::{LoadedSnapshot, Snapshot, SnapshotError, SnapshotWarning, Snapshots};
 pub use tile::{TileKind, TilePath};

@@ -32,16 +32,22 @@
 //! against its checksum, and a full tile against its parent. Data that fails is never served.
 //! [`LogReader::verify`] checks everything.
 //!
+//! # Repeated bodies
+//!
+//! See the module `bodies`. Readers always get whole items.
+//!
 //! # Pruning
 //!
 //! See the module `prune`. Reading a pruned item returns its entry without the exchange.
 
+mod bodies;
 mod mark;
 mod prune;
 mod reader;
 mod recover;
 mod tip;
 
+pub use bodies::Repeats;
 pub use prune::{PrunePoint, Seal, SpaceReclaimer};
 pub use reader::{LogItems, LogReader};
 
@@ -50,7 +56,7 @@ use crate::{
     format::{FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame},
     tile::TILE_LEVELS,
 };
-use borsh::BorshSerialize as _;
+use bodies::{KnownBodies, NextFrame};
 use mark::SyncMark;
 use quorate_proof::tree::Frontier;
 use quorate_types::{
@@ -181,6 +187,7 @@ impl LogError {
 pub struct Log<D> {
     shared: Arc<Shared<D>>,
     tip: Tip,
+    bodies: KnownBodies,
     certificates: CertificateTip,
     /// The log size in the newest durable mark.
     durable_size: Arc<AtomicU64>,
@@ -232,7 +239,8 @@ impl<D: Disk> Log<D> {
         LogReader(Arc::clone(&self.shared))
     }
 
-    /// Returns a handle that frees the disk space of pruned data.
+    /// Returns a handle that frees the disk space of pruned data. Take a new one after each prune,
+    /// because an append that ran beside it may refer to a pruned body.
     #[must_use]
     pub fn reclaimer(&self) -> SpaceReclaimer<D> {
         SpaceReclaimer(Arc::clone(&self.shared))
@@ -252,7 +260,10 @@ impl<D: Disk> Log<D> {
         let result = self.write_items(items);
         match result {
             Ok(()) => self.publish(),
-            Err(_) => self.tip.restore(saved),
+            Err(_) => {
+                self.tip.restore(saved);
+                self.bodies.forget();
+            }
         }
         result
     }
@@ -260,12 +271,17 @@ impl<D: Disk> Log<D> {
     fn write_items(&mut self, items: &[LogItem]) -> Result<(), LogError> {
         let mut pending = PendingWrites::with_capacity(items.len());
         let mut exchange = Vec::with_capacity(1024);
+        let pruned_below = self.shared.pruned().below;
         for item in items {
-            // Concatenating both encodings yields the encoding of the pair. Appending to a Vec
-            // cannot fail; see `Wire::to_wire`.
+            let next = NextFrame {
+                disk: &self.shared.disk,
+                index: self.size(),
+                offset: self.tip.exchanges_end,
+                pending: &pending.exchanges,
+                pruned_below,
+            };
             exchange.clear();
-            let _ = item.exchange.serialize(&mut exchange);
-            let _ = item.opening.serialize(&mut exchange);
+            self.bodies.encode(item, &next, &mut exchange);
             let entry = item.entry.as_bytes();
             match (entry.len(), exchange.len()) {
                 (1..=ENTRY_BYTES_MAX, 0..=EXCHANGE_BYTES_MAX) => {}
@@ -373,6 +389,7 @@ impl<D: Disk> Log<D> {
             SyncPoint { mark, ..self.sync_point() }.sync()?;
         }
         self.shared.size.store(size, Ordering::Release);
+        self.bodies.forget();
         self.tip = Tip::load(&self.shared.disk, size, entries_end, exchanges_end)?;
         self.needs_trim = true;
         self.trim_files()?;
@@ -461,6 +478,8 @@ impl<D: Disk> Shared<D> {
             seals: RwLock::default(),
             freed: AtomicU64::new(HEADER_BYTES as u64),
             freeable: AtomicU64::new(0),
+            first_spared: AtomicU64::new(u64::MAX),
+            has_references: AtomicBool::new(false),
             freed_groups: AtomicU64::new(0),
             freed_wide_groups: AtomicU64::new(0),
             freeable_wide_groups: AtomicU64::new(0),

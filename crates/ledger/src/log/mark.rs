@@ -7,6 +7,7 @@ use crate::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Wire};
+use std::sync::atomic::Ordering;
 
 const MARK_TEMPORARY: &str = "log-mark.new";
 const MARK_BYTES: usize = 72;
@@ -42,20 +43,25 @@ impl SyncMark {
     pub(super) fn write<D: Disk>(self, shared: &Shared<D>) -> Result<(), LogError> {
         let pruned = shared.pruned().below > 0;
         let sparse = shared.pruned().wide_groups() > 0;
-        let header = Header { pruned, sparse, ..Header::new(FileKind::Mark, shared.owner) };
+        let references = shared.has_references.load(Ordering::Acquire);
+        let header =
+            Header { pruned, sparse, references, ..Header::new(FileKind::Mark, shared.owner) };
         let mut bytes = header.to_bytes().to_vec();
         push_frame(&mut bytes, 0, b"mark", &self.to_wire());
         shared.replace_file(MARK_TEMPORARY, MARK, &bytes)
     }
 
-    /// Returns the mark, and whether it says that the log is pruned. A damaged or missing mark
-    /// yields `None`, and recovery then checks the log from the start.
-    pub(super) fn read<D: Disk>(disk: &D, owner: Owner) -> Result<(Option<Self>, bool), LogError> {
+    /// Returns the mark and its header. A damaged or missing mark yields `None`, and recovery then
+    /// checks the log from the start.
+    pub(super) fn read<D: Disk>(
+        disk: &D,
+        owner: Owner,
+    ) -> Result<(Option<Self>, Header), LogError> {
         let Some(header) = read_optional_header(disk, MARK, FileKind::Mark, owner)? else {
-            return Ok((None, false));
+            return Ok((None, Header::new(FileKind::Mark, owner)));
         };
         let frame = read_exactly(disk, MARK, HEADER_BYTES as u64, FRAME_BYTES + MARK_BYTES)?;
         let payload = frame.as_deref().and_then(|frame| frame_payload(frame, 0, b"mark"));
-        Ok((payload.and_then(|payload| Self::from_wire(payload, MARK_BYTES).ok()), header.pruned))
+        Ok((payload.and_then(|payload| Self::from_wire(payload, MARK_BYTES).ok()), header))
     }
 }

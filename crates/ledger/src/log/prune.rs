@@ -11,7 +11,9 @@
 //! hash at some sizes, and is pruned only at a seal.
 
 use super::{
-    CERTIFICATES, EXCHANGES, Log, LogError, LogReader, SyncPoint, read_optional_header,
+    CERTIFICATES, EXCHANGES, Log, LogError, LogReader, SyncPoint,
+    bodies::WINDOW,
+    read_optional_header,
     reader::{Shared, certificate_start, corrupt, read_index_row, record_ends},
 };
 use crate::{
@@ -22,9 +24,12 @@ use crate::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index, LogItem, Opening, Wire};
-use std::sync::{
-    Arc, PoisonError,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    ops::Range,
+    sync::{
+        Arc, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 const PRUNED: &str = "log-pruned";
@@ -128,6 +133,12 @@ impl<D> Shared<D> {
 
     fn set_pruned(&self, pruned: PrunedPrefix) {
         *self.pruned.write().unwrap_or_else(PoisonError::into_inner) = pruned;
+        self.reconsider_spared();
+    }
+
+    /// Lets freeing begin again at the first spared body, after references have gone.
+    fn reconsider_spared(&self) {
+        self.freed.fetch_min(self.first_spared.swap(u64::MAX, Ordering::AcqRel), Ordering::AcqRel);
     }
 
     pub(super) fn seals(&self) -> std::sync::RwLockReadGuard<'_, Vec<Seal>> {
@@ -138,6 +149,7 @@ impl<D> Shared<D> {
 impl<D: Disk> Shared<D> {
     /// Limits the pruned prefix and the seals to `size`, after the log was truncated there.
     pub(super) fn truncate_pruned(&self, size: u64) -> Result<(), LogError> {
+        self.reconsider_spared();
         self.truncate_seals(size)?;
         let pruned = self.pruned();
         if pruned.below <= size {
@@ -276,7 +288,8 @@ impl<D: Disk> SpaceReclaimer<D> {
     /// Frees one piece, and returns whether more may be left. Do not truncate the log meanwhile.
     ///
     /// # Errors
-    /// [`LogError::Disk`] if the disk failed or does not support holes. No data is lost.
+    /// [`LogError::Disk`] if the disk failed or does not support holes, and [`LogError::Corrupt`]
+    /// if it cannot tell which bodies are needed. No data is lost.
     pub fn free(&self) -> Result<bool, LogError> {
         let shared = &self.0;
         let from = shared.freed.load(Ordering::Acquire);
@@ -288,9 +301,30 @@ impl<D: Disk> SpaceReclaimer<D> {
             return Ok(self.free_certificates(CERTIFICATE_GROUP, &shared.freed_groups, groups)?
                 || self.free_certificates(WIDE_GROUP, &shared.freed_wide_groups, wide_groups)?);
         }
-        shared.disk.punch_hole(EXCHANGES, from, to)?;
+        let mut next = from;
+        for body in self.needed_bodies()? {
+            if body.end > next && body.start < to {
+                shared.first_spared.fetch_min(body.start, Ordering::AcqRel);
+                shared.disk.punch_hole(EXCHANGES, next, body.start.max(next))?;
+                next = body.end;
+            }
+        }
+        shared.disk.punch_hole(EXCHANGES, next, to.max(next))?;
         shared.freed.store(to, Ordering::Release);
         Ok(true)
+    }
+
+    /// Returns the bodies to which the first kept entries refer, by ascending offset. No later
+    /// entry can refer to a pruned one.
+    fn needed_bodies(&self) -> Result<Vec<Range<u64>>, LogError> {
+        let reader = LogReader(Arc::clone(&self.0));
+        let first = reader.pruned_below();
+        let mut bodies = Vec::new();
+        for index in first..reader.size().min(first + WINDOW) {
+            bodies.extend(reader.reference(index)?.map(|body| body.range()));
+        }
+        bodies.sort_unstable_by_key(|body| body.start);
+        Ok(bodies)
     }
 
     /// Frees all but the last certificate of some groups of this size, before the group `end`.

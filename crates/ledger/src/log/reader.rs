@@ -3,6 +3,7 @@
 use super::{
     CERTIFICATE_INDEX, CERTIFICATES, END_BYTES, ENTRIES, ENTRY_BYTES_MAX, ENTRY_ENDS,
     EXCHANGE_BYTES_MAX, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, INDEX_ROW_BYTES, LogError, TILES,
+    bodies,
     prune::{PrunedPrefix, Seal},
 };
 use crate::{
@@ -12,9 +13,7 @@ use crate::{
     tile::{TILE_WIDTH, hashes_in_level, subtree_root},
 };
 use quorate_proof::tree::{Frontier, empty_root, leaf_hash, node_hash, root_from_path};
-use quorate_types::{
-    Digest, Exchange, Head, Index, LogItem, Opening, Slot, StableCertificate, Wire,
-};
+use quorate_types::{Digest, Exchange, Head, Index, LogItem, Slot, StableCertificate, Wire};
 use std::sync::{
     Arc, RwLock,
     atomic::{AtomicBool, AtomicU64, Ordering},
@@ -39,6 +38,9 @@ pub(super) struct Shared<D> {
     /// The offsets up to which the exchanges file has been freed, and may be freed.
     pub(super) freed: AtomicU64,
     pub(super) freeable: AtomicU64,
+    /// The offset of the first body that freeing has spared, or `u64::MAX`.
+    pub(super) first_spared: AtomicU64,
+    pub(super) has_references: AtomicBool,
     /// The number of certificate groups whose space has been freed.
     pub(super) freed_groups: AtomicU64,
     /// The wide groups that were freed, and those that a durable mark allows to be.
@@ -134,10 +136,20 @@ impl<D: Disk> LogReader<D> {
     }
 
     fn kept_item(&self, index: u64, entry: &str) -> Result<LogItem, LogError> {
+        let decode = |payload: &[u8]| bodies::decode(&self.0.disk, index, entry, payload);
+        self.with_payload(index, entry.as_bytes(), decode)
+    }
+
+    pub(super) fn with_payload<T>(
+        &self,
+        index: u64,
+        entry: &[u8],
+        decode: impl FnOnce(&[u8]) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         let (start, end) = record_range(&self.0.disk, EXCHANGE_ENDS, index)?;
         let frame =
             self.read_record(EXCHANGES, index, start, end, EXCHANGE_BYTES_MAX + FRAME_BYTES)?;
-        decode_item(index, entry, &frame)
+        decode(checked_payload(index, entry, &frame)?)
     }
 
     /// Iterates over the items from `from` on. It checks them like [`Self::item`], in fewer reads.
@@ -367,7 +379,7 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Reads an entry and checks it against its leaf hash. `index` must be within the log.
-    fn entry_bytes(&self, index: u64) -> Result<Vec<u8>, LogError> {
+    pub(super) fn entry_bytes(&self, index: u64) -> Result<Vec<u8>, LogError> {
         let (start, end) = record_range(&self.0.disk, ENTRY_ENDS, index)?;
         let mut bytes = self.read_record(ENTRIES, index, start, end, 2 + ENTRY_BYTES_MAX)?;
         let length = match bytes.get(..2) {
@@ -478,7 +490,8 @@ impl<D: Disk> LogItems<'_, D> {
         let frame = frame
             .ok_or_else(|| corrupt(EXCHANGES, index, "the file ends before the record does"))?;
         self.ends[1] += frame.len() as u64;
-        decode_item(index, entry, frame)
+        let payload = checked_payload(index, entry.as_bytes(), frame)?;
+        bodies::decode(&self.shared.disk, index, entry, payload)
     }
 }
 
@@ -495,14 +508,10 @@ impl<D: Disk> Iterator for LogItems<'_, D> {
     }
 }
 
-/// Checks an exchange's frame against its entry, and decodes it.
-fn decode_item(index: u64, entry: &str, frame: &[u8]) -> Result<LogItem, LogError> {
-    let payload = frame_payload(frame, index, entry.as_bytes())
-        .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))?;
-    let (exchange, opening) =
-        <(Option<Exchange>, Option<Opening>)>::from_wire(payload, EXCHANGE_BYTES_MAX)
-            .map_err(|_| corrupt(EXCHANGES, index, "the exchange cannot be decoded"))?;
-    Ok(LogItem { entry: entry.to_owned(), exchange, opening })
+/// Checks an exchange's frame against its entry.
+fn checked_payload<'a>(index: u64, entry: &[u8], frame: &'a [u8]) -> Result<&'a [u8], LogError> {
+    frame_payload(frame, index, entry)
+        .ok_or_else(|| corrupt(EXCHANGES, index, "the checksum is wrong"))
 }
 
 /// Finds the first match in `low..high` by binary search. Returns `high` if there is none.
@@ -547,7 +556,11 @@ pub(super) fn record_ends<D: Disk>(disk: &D, size: u64) -> Result<(u64, u64), Lo
 }
 
 /// Reads the start and end offset of a record from an `-ends` file.
-fn record_range<D: Disk>(disk: &D, file: &'static str, index: u64) -> Result<(u64, u64), LogError> {
+pub(super) fn record_range<D: Disk>(
+    disk: &D,
+    file: &'static str,
+    index: u64,
+) -> Result<(u64, u64), LogError> {
     let too_short = || corrupt(file, index, "the file is too short");
     let Some(previous) = index.checked_sub(1) else {
         let end = read_array::<{ END_BYTES as usize }>(disk, file, 0)?.ok_or_else(too_short)?;

@@ -4,6 +4,7 @@ use super::{
     CERTIFICATE_INDEX, CERTIFICATES, CertificateTip, END_BYTES, ENTRIES, ENTRY_BYTES_MAX,
     ENTRY_ENDS, EXCHANGE_BYTES_MAX, EXCHANGE_ENDS, EXCHANGES, HASH_BYTES, INDEX_ROW_BYTES, Log,
     LogError, OpenedLog, Shared, TILES,
+    bodies::{KnownBodies, StoredBody},
     mark::SyncMark,
     prune::{self, PrunedPrefix},
     reader::{IndexRow, corrupt, read_index_row, record_ends},
@@ -28,10 +29,11 @@ const TEMPORARY: &str = "log.new";
 const REWRITE_BYTES_MAX: usize = 256 << 20;
 
 pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogError> {
-    let (stored, is_pruned) = SyncMark::read(&disk, owner)?;
+    let (stored, header) = SyncMark::read(&disk, owner)?;
     let mark = stored.unwrap_or_else(SyncMark::empty);
     let shared = Arc::new(Shared::new(disk, owner));
-    prune::open(&shared, is_pruned, stored.map(|mark| mark.size), mark.exchanges_end)?;
+    shared.has_references.store(header.references, Ordering::Release);
+    prune::open(&shared, header.pruned, stored.map(|mark| mark.size), mark.exchanges_end)?;
     for (file, kind, durable_length) in [
         (ENTRIES, FileKind::Entries, mark.entries_end),
         (EXCHANGES, FileKind::Exchanges, mark.exchanges_end),
@@ -49,7 +51,14 @@ pub(super) fn open<D: Disk>(disk: D, owner: Owner) -> Result<OpenedLog<D>, LogEr
     shared.certificates.store(certificates.count, Ordering::Release);
     let durable_size = Arc::new(AtomicU64::new(mark.size));
     Ok(OpenedLog {
-        log: Log { shared, tip, certificates, durable_size, needs_trim: false },
+        log: Log {
+            shared,
+            tip,
+            bodies: KnownBodies::default(),
+            certificates,
+            durable_size,
+            needs_trim: false,
+        },
         truncated_bytes: before - after,
         rebuilt: rebuilt_entries || rebuilt_index,
     })
@@ -177,6 +186,13 @@ fn scan<D: Disk>(
         } else {
             let Some(frame) = exchanges.take_frame(EXCHANGE_BYTES_MAX)? else { break };
             let Some(exchange) = frame_payload(frame, index, entry) else { break };
+            // A power loss can undo a truncation, after which the body was freed.
+            if let (Some(body), _) = StoredBody::split(exchange)
+                && index >= mark.size
+                && body.read(disk)?.is_none()
+            {
+                break;
+            }
             tip.push(entry, exchange, &mut pending);
         }
         pending_count += 1;

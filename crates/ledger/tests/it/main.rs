@@ -1,6 +1,7 @@
 //! Tests the ledger's public interface: recovery after every truncation, bit flip and fault.
 
 mod archive;
+mod bodies;
 mod disk;
 mod log;
 mod log_faults;

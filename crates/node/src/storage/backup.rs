@@ -31,7 +31,7 @@ use quorate_host::program::{
     versions::ProgramVersions,
 };
 use quorate_ledger::{
-    Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
+    Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, Repeats, SnapshotError, Snapshots,
 };
 use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict};
 use quorate_replica::Snapshot;
@@ -224,6 +224,9 @@ fn copy_log<S: Disk, T: Disk>(
     let mut log = Log::open(to.log.clone(), to.owner)?.log;
     if log.size() > 0 {
         return Err(BackupError::Exists("a log".to_owned()));
+    }
+    if reader.has_references() {
+        log.allow_references(Repeats::default())?;
     }
     let mut items = reader.items(Index(0))?;
     let mut next = reader.certificate_from(Slot(0))?;

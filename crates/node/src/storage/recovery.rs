@@ -5,7 +5,7 @@ use super::replay_settings::ReplaySettings;
 use crate::error::RunError;
 use quorate_config::{Config, data::DataFolder};
 use quorate_ledger::{
-    FileDisk, Log, LogReader, Snapshots, Wal, WalError, WalRecord, wal::RECORD_BYTES_MAX,
+    FileDisk, Log, LogReader, Repeats, Snapshots, Wal, WalError, WalRecord, wal::RECORD_BYTES_MAX,
 };
 use quorate_proof::{Entry, EntryKind};
 use quorate_protocol::EngineKind;
@@ -57,6 +57,14 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     if config.policies().end().is_some() {
         // The policy file may know more, and backups take the chain from here.
         log.put_policies(config.policies())?;
+    }
+    if config.program().is_some() {
+        match log.allow_references(Repeats::default()) {
+            Err(error) if !error.is_fatal() => {
+                warn!(%error, code = error.code(), "until a restart, the log repeats equal bodies");
+            }
+            result => result?,
+        }
     }
     // A log that was lost, or truncated below the snapshot, is fetched again from the peers.
     let snapshot = newest_snapshot(&mut snapshots)?.filter(|snapshot| {

@@ -2,7 +2,7 @@
 
 use crate::world::{cluster::Cluster, halt::Halt, process::Engine};
 use quorate_ledger::{
-    Disk, DiskError, Log, LogError, MemoryDisk, SnapshotError, Snapshots, Wal, policies,
+    Disk, DiskError, Log, LogError, MemoryDisk, Repeats, SnapshotError, Snapshots, Wal, policies,
 };
 use quorate_proof::PolicyTree;
 use quorate_replica::{Recovered, Snapshot, entries::executable};
@@ -53,6 +53,8 @@ impl Opened {
             items.truncate(executable);
             log.truncate_to(base + executable as u64).map_err(coded)?;
         }
+        // Simulated bodies are tiny, and runs are short.
+        log.allow_references(Repeats { bytes_min: 1, window: 8 }).map_err(coded)?;
         let certificate = reader.certificate_within().map_err(coded)?.map(Arc::new);
         let record = |bytes: &[u8]| {
             Wire::from_wire(bytes, RECORD_MAX).map_err(|error| Halt::new("corrupt-log", error))
