@@ -405,7 +405,7 @@ fn joined_cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     Ok((!crumbs.is_empty()).then(|| crumbs.join("; ")))
 }
 
-fn random_salt() -> Result<Salt, Refusal> {
+pub(crate) fn random_salt() -> Result<Salt, Refusal> {
     let mut salt = [0; Salt::SIZE];
     getrandom::fill(&mut salt).map_err(|error| codes::RANDOMNESS.refusal(error.to_string()))?;
     Ok(Salt(salt))

@@ -54,6 +54,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Returns whether this proves that a request was not executed, and a full slot was the cause.
+    fn was_withheld(&self, _proven: &Proven) -> bool {
+        false
+    }
+
     /// Returns the replica's status.
     fn status(&self) -> impl Future<Output = Status> + Send;
 

@@ -312,9 +312,9 @@ codes! {
          A header that is not ASCII is named in the replicas' logs (`header-not-ascii`). This \
          response is ordered and proven.";
     COPY_TOO_LARGE = 502 "copy-too-large":
-        "The response of the service instances exceeds `limits.body_bytes_max`, or the responses \
-         of one slot exceed 48 MiB together (8 MiB if the chain's `rules` are 1). This response is \
-         ordered and proven.";
+        "The response of the service instances exceeds `limits.body_bytes_max`. Or the responses \
+         of one slot exceed 8 MiB together, if the chain's `rules` are 1, or 48 MiB with a layer \
+         2. This response is ordered and proven.";
     ANSWERS_TOO_LARGE = 503 "answers-too-large":
         "Clients read so many large bodies at once that the earlier responses in this slot reached \
          256 MiB. This response is ordered and proven. Retry with a new Idempotency-Key.";

@@ -2,7 +2,9 @@
 
 use crate::{
     Resource,
+    admission::random_salt,
     backend::{Backend, ResourceBody, TimedResponse, Timing},
+    browser::is_from_browser,
     codes,
     config::{ConfigError, GatewayConfig},
     connection::BoxFuture,
@@ -14,13 +16,19 @@ use crate::{
     well_known::{self, PLAIN_TEXT, Page},
 };
 use http::{HeaderMap, HeaderValue};
-use quorate_proof::{GroupId, GroupOrigin, ReadKind, certificate::with_certificate, read::READ};
+use quorate_proof::{
+    GroupId, GroupOrigin, ReadKind, certificate::with_certificate, delivery::RETRY_WITH_NEW_KEY,
+    idempotency, read::READ,
+};
 use quorate_types::{Proven, Refusal, Request};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// A request that gateways have passed on this often is going round in circles.
 const HOPS_MAX: u8 = 3;
+
+/// How often a request is submitted again after full slots.
+const RESUBMISSIONS_MAX: usize = 8;
 
 /// How long a client waits for a larger head. Front ends often allow 30 s.
 const HEAD_WAIT_MAX: Duration = Duration::from_secs(25);
@@ -97,14 +105,17 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         if other.is_some() {
             permits.in_flight.permit.check_may_forward(&permits.body_permit, call.limits)?;
         }
+        // A browser cannot ask for that. What is not on a read route is ordered anyway.
+        let unasked = (other.is_none() && is_from_browser(headers)).then_some(ReadKind::Current);
         let errand = Errand {
             limit: call.limits.certify_timeout_for(request.body.len()),
-            read: read_kind(headers)?,
+            read: read_kind(headers)?.or(unasked),
             request,
             hops,
         };
         let (Answer { mut proven, timing, other }, in_flight) =
             permits.hold_during(errand.run(backend, other)).await?;
+        let was_withheld = other.is_none() && self.backend.was_withheld(&proven);
         let now = self.backend.policy();
         let own = now.as_ref().and_then(|it| it.group());
         let mut preference = ProofPreference::from_headers(headers);
@@ -137,6 +148,10 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         )?;
         if let Some(Ok(group)) = group.map(|it| HeaderValue::try_from(it.to_string())) {
             reply.0.headers_mut().insert("quorate-group", group);
+        }
+        if was_withheld {
+            let (name, value) = RETRY_WITH_NEW_KEY;
+            reply.0.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         Ok((reply, in_flight))
     }
@@ -253,12 +268,28 @@ async fn order<B: Backend>(
     {
         return Ok(TimedResponse { proven, timing: Timing::default() });
     }
-    wait_for_response(limit, || backend.busy_until(), backend.submit(request)).await.ok_or_else(
-        || {
-            let detail = format!("no certified response within {} ms", limit.as_millis());
-            codes::CERTIFY_TIMEOUT.refusal(detail)
-        },
-    )?
+    let late = || {
+        let detail = format!("no certified response within {} ms", limit.as_millis());
+        codes::CERTIFY_TIMEOUT.refusal(detail)
+    };
+    let response = submit_until_executed(&backend, request);
+    wait_for_response(limit, || backend.busy_until(), response).await.ok_or_else(late)?
+}
+
+/// A full slot has spent a request's key or signature. Any other request only needs a new salt.
+async fn submit_until_executed(
+    backend: &impl Backend,
+    mut request: Request,
+) -> Result<TimedResponse, Refusal> {
+    let is_spent = request.signature.is_some() || request.field(idempotency::HEADER).is_some();
+    for _ in 0..if is_spent { 0 } else { RESUBMISSIONS_MAX } {
+        let response = backend.submit(request.clone()).await?;
+        if !backend.was_withheld(&response.proven) {
+            return Ok(response);
+        }
+        request.salt = random_salt()?;
+    }
+    backend.submit(request).await
 }
 
 /// Returns the kind of read without ordering that a request asks for, if any.

@@ -45,9 +45,10 @@ use own_program::OwnProgram;
 use quorate_ledger::Disk;
 use quorate_replica::{
     acceptance,
-    answers::slot_bytes_max,
+    answers::{SLOT_BYTES_FULL, slot_bytes_max},
     instance::{
-        CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin, Return,
+        CallFailure, CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin,
+        Return,
     },
     ticks,
 };
@@ -489,7 +490,8 @@ impl<D: Disk> Restorer<D> {
     pub(super) async fn serve(&mut self, slot: Slot, calls: &[Call]) -> Vec<Option<Response>> {
         let mut answers = Vec::with_capacity(calls.len());
         let mut served = self.tracker.begin_slot(slot, calls);
-        let bytes_max = slot_bytes_max(self.history.rules.version);
+        let bytes_max = slot_bytes_max(self.history.rules.version).min(SLOT_BYTES_FULL);
+        let may_withhold = bytes_max == SLOT_BYTES_FULL && self.caller.layer2.is_none();
         let mut bytes = 0_usize;
         for call in calls {
             // The instance has already replayed this request from the log.
@@ -501,12 +503,18 @@ impl<D: Disk> Restorer<D> {
                 answers.push(Some(answer));
                 continue;
             }
+            if may_withhold && bytes > bytes_max {
+                self.tracker.on_no_answer(&mut served, call, CallFailure::Withheld);
+                let last = calls.last().unwrap_or(call);
+                self.metrics.publish_withheld(slot, call.index..=last.index);
+                break;
+            }
             let Self { kind, tracker, history, .. } = self;
             let target = Target { kind, tracker, history };
             match self.caller.execute_for_client(call, target).await {
                 Ok(mut answer) => {
                     bytes = bytes.saturating_add(answer.body.len());
-                    if bytes > bytes_max && !answer.body.is_empty() {
+                    if !may_withhold && bytes > bytes_max && !answer.body.is_empty() {
                         answer.body = self.caller.instance.too_long_body();
                     }
                     self.tracker.on_answer(&mut served, call, answer.clone());

@@ -49,7 +49,7 @@ use quorate_types::{
 use std::collections::VecDeque;
 
 /// The maximum length of a record's payload.
-pub const RECORD_BYTES_MAX: usize = 64 << 20;
+pub const RECORD_BYTES_MAX: usize = 96 << 20;
 
 const RECORD_HEADER_BYTES: usize = 29;
 const NAME_PREFIX: &str = "wal-";

@@ -10,7 +10,7 @@
 //! | [`coverage`] | the headers that an exchange covers, and `Quorate-Covers` |
 //! | [`exchange`] | a request and its response as one RFC 9421 signature base; its salted hash |
 //! | [`passing`] | the headers that pass between clients and the service |
-//! | [`delivery`] | the headers about caching and compression |
+//! | [`delivery`] | the headers about caching, compression and retries |
 //! | [`public_url`] | the URL at which a client reached the service |
 //! | [`request_check`] | the form that replicas require of a request |
 //! | [`request_rules`] | how a request names its signer, and excludes unsigned headers |

@@ -14,6 +14,7 @@
 //! | [`tls`] | finds a program that speaks TLS |
 //! | [`cause`] | guesses the cause of a difference, and suggests a fix |
 //! | [`durations`] | finds durations, and the body rules that remove them |
+//! | [`file_routes`] | finds folders that could be read routes |
 //! | [`record`] | writes the requests of a person or a client to a file |
 //! | [`command_line`] | writes the settings that worked as a command |
 //! | [`findings`] | writes them as keys, beside a Compose file |
@@ -25,6 +26,7 @@ mod command_line;
 mod compare;
 mod databases;
 mod durations;
+mod file_routes;
 mod findings;
 mod instances;
 mod record;

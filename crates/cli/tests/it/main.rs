@@ -29,6 +29,7 @@ mod mounts;
 mod mutating;
 mod organisations;
 mod output;
+mod pages;
 mod policy_chain;
 mod programs;
 mod proxy;

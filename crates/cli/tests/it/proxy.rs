@@ -6,11 +6,12 @@ use crate::{
     cluster::{MockCluster, MockGateway, hello, plain_response, refusal, request_header},
     running::{Dev, gateway, pid, wait_for},
 };
-use quorate_proof::{ReceivedResponse, parse_response};
+use quorate_proof::{ReceivedResponse, delivery::SILENT_DETAIL, parse_response};
 use quorate_types::Response;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{
+    collections::BTreeSet,
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::TcpStream,
     process::{Child, Command, Stdio},
@@ -94,7 +95,7 @@ impl Drop for Proxy {
 }
 
 /// Reads one response.
-fn read_response(stream: &mut TcpStream, method: &str) -> ReceivedResponse {
+pub(crate) fn read_response(stream: &mut TcpStream, method: &str) -> ReceivedResponse {
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let mut bytes = Vec::new();
     loop {
@@ -233,6 +234,32 @@ fn a_key_that_a_gateway_used_for_another_request_is_replaced() {
         "a client's own key must not be replaced"
     );
     assert_eq!(gateway.requests().len(), 3);
+}
+
+#[test]
+fn a_gateway_gets_a_new_key_only_by_proving_that_the_write_was_not_executed() {
+    let own = "Idempotency-Key: \"own-0123456789012345678901\"\r\n";
+    for (detail, retry, headers, keys) in [
+        (SILENT_DETAIL, "new-key", "", 4),
+        (SILENT_DETAIL, "", "", 1),
+        (SILENT_DETAIL, "new-key", own, 1),
+        ("the service's own error", "new-key", "", 1),
+    ] {
+        let (user, cluster) = (User::new(), MockCluster::new(1, NAME));
+        let policy = user.write("policy.txt", cluster.policy.text());
+        let gateway = MockGateway::serving(cluster, move |cluster, request| {
+            let silent = Response::problem(502, "copies-silent", detail);
+            let mut answer = cluster.respond(request, silent);
+            answer.headers.push(("Quorate-Retry".to_owned(), retry.to_owned()));
+            answer.inline()
+        });
+        let proxy = Proxy::start(&user, &["--policy", &policy, &gateway.url]);
+        let response = proxy.request("POST /", headers, "tea");
+        assert!(response.status == 502 && header(&response, "quorate-index").is_some());
+        let requests = gateway.requests();
+        let sent = requests.iter().map(|request| request_header(request, "idempotency-key"));
+        assert_eq!(BTreeSet::from_iter(sent).len(), keys, "{detail} {retry} {headers}");
+    }
 }
 
 #[test]

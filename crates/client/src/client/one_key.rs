@@ -11,7 +11,12 @@ use crate::{
     receipt::{LayeredAnswer, LayeredError},
     url::Endpoint,
 };
-use quorate_proof::{ReceivedResponse, SentRequest, Verdict, idempotency};
+use quorate_proof::{
+    ReceivedResponse, SentRequest, Verdict,
+    delivery::{RETRY_WITH_NEW_KEY, SILENT_DETAIL},
+    idempotency,
+};
+use quorate_types::Response;
 use std::time::{Duration, Instant};
 
 const KEY_REUSED: &str = "idempotency-key-reused";
@@ -22,6 +27,9 @@ const WINDOW_S: u64 = 300;
 
 /// The fewest keys that a read may try. With more gateways, each comes first once.
 const KEYS_MIN: usize = 3;
+
+/// How many further keys a request may try after full slots.
+const KEYS_AFTER_FULL_SLOTS: usize = 3;
 
 const BUSY_PAUSE_S: u32 = 1;
 
@@ -80,6 +88,22 @@ pub(super) fn proven_refusal(
     }
     let problem: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
     codes.find(|code| problem["code"] == *code)
+}
+
+/// Whether a verified response shows that its request was not executed, and its gateway asks for
+/// another key. A false header can only repeat what had no effect.
+pub(super) fn asks_for_new_key(sent: &SentRequest, response: &ReceivedResponse) -> bool {
+    let (name, value) = RETRY_WITH_NEW_KEY;
+    let is_silent = || response.body == Response::problem(502, "copies-silent", SILENT_DETAIL).body;
+    response.status == 502
+        && header(response, name) == Some(value)
+        && (sent.method == "HEAD" || is_silent())
+}
+
+/// Whether an attempt has timed out, so that the instances may still be executing its request.
+pub(super) fn may_be_running(failures: &[(Endpoint, impl Clone + Into<LayeredError>)]) -> bool {
+    let mut errors = failures.iter().map(|(_endpoint, error)| error.clone().into());
+    errors.any(|error: LayeredError| matches!(error.code(), "timed-out" | "certify-timeout"))
 }
 
 /// A verified response, with a proof or with a receipt.
@@ -198,6 +222,8 @@ where
     let (start, mut attempts, mut failures) =
         (Instant::now(), Attempts::new(call, endpoints), Vec::new());
     let mut deadline = client.options.deadline;
+    let may_change_key = attempts.given.is_none() && !client.has_layer2;
+    let mut new_keys = 0..if may_change_key { KEYS_AFTER_FULL_SLOTS } else { 0 };
     while let Some(first) = attempts.endpoints.first().cloned() {
         let mut next = Client { endpoints: attempts.endpoints.clone(), ..client.clone() };
         next.options.deadline = deadline.saturating_sub(start.elapsed());
@@ -216,11 +242,9 @@ where
                 });
                 let is_passing = errors.last().is_some_and(|it| it.1.clone().into().is_passing());
                 failures.extend(errors);
-                let may_be_running = failures.iter().any(|(_, error)| {
-                    matches!(error.clone().into().code(), "timed-out" | "certify-timeout")
-                });
                 let pause = Duration::from_secs(BUSY_PAUSE_S.into());
-                if is_passing && may_be_running && start.elapsed() + pause < client.patience {
+                let has_time = start.elapsed() + pause < client.patience;
+                if is_passing && has_time && may_be_running(&failures) {
                     deadline = client.patience.min(start.elapsed() + client.options.deadline);
                     tokio::time::sleep(pause).await;
                     continue;
@@ -230,6 +254,11 @@ where
         };
         failures.append(answer.history().0);
         let (endpoint, sent, response, verdict) = answer.exchange();
+        if asks_for_new_key(sent, response) && new_keys.next().is_some() {
+            attempts.generated = None;
+            deadline = start.elapsed() + client.options.deadline;
+            continue;
+        }
         let code = proven_refusal(sent, response, client.has_layer2);
         let Some(code) = code.filter(|it| *it != KEY_REUSED || attempts.given.is_none()) else {
             let (passed_over, elapsed) = answer.history();

@@ -102,7 +102,7 @@ impl Client {
     async fn read_or_order(
         &self,
         endpoints: &[Endpoint],
-        call: Call,
+        mut call: Call,
         kind: ReadKind,
     ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
         let start = Instant::now();
@@ -117,7 +117,16 @@ impl Client {
             let ((verdict, response, executed), endpoint, errors) =
                 match self.first_success(endpoints, 0, attempt).await {
                     Ok(success) => success,
-                    Err(errors) => return Err(Unanswered::of(&sent, widen(errors))),
+                    Err(errors) => {
+                        let unanswered = Unanswered::of(&sent, widen(errors));
+                        if self.patience.is_zero() || !one_key::may_be_running(&unanswered.failures)
+                        {
+                            return Err(unanswered);
+                        }
+                        // A gateway has ordered it, and an ordinary call follows that up.
+                        call.fields.push((idempotency::HEADER.to_owned(), unanswered.key));
+                        return Ok(ReadAnswer::Ordered(self.call(endpoints, call).await?.into()));
+                    }
                 };
             let (sent, elapsed, passed_over) =
                 (executed.unwrap_or(sent), start.elapsed(), widen(errors));
@@ -130,6 +139,7 @@ impl Client {
                 }
                 // A gateway has spoiled the key, which an ordinary call gets around.
                 _ if one_key::proven_refusal(&sent, &response, false).is_some() => {}
+                _ if one_key::asks_for_new_key(&sent, &response) => {}
                 AnyVerdict::Ordered(verdict) => {
                     let assurance = Assurance::Proof(verdict);
                     return Ok(ReadAnswer::Ordered(

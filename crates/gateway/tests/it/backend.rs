@@ -161,6 +161,13 @@ fn execute(map: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
             .with_field("x-runtime", "0.01")
             .with_field("access-control-allow-origin", "https://a.example")
             .with_body("text/plain", "a page"),
+        // The request's body says how many slots are full.
+        ("POST", "/full") => {
+            let tries = [map.get("full").map_or(&[][..], |tries| tries), b"."].concat();
+            let is_full = tries.len() <= request.body.len();
+            map.insert("full".to_owned(), tries.into());
+            Response::new(if is_full { 502 } else { 200 })
+        }
         ("GET", "/huge") => Response::new(200).with_body("text/plain", vec![b'a'; 16 << 20]),
         ("GET", "/total") => Response::new(200).with_field("x-total", "17"),
         ("GET" | "HEAD", path) => match map.get(path) {
@@ -193,6 +200,10 @@ impl Backend for MockReplicas {
             }
             _ => Ok(self.order(request)),
         }
+    }
+
+    fn was_withheld(&self, proven: &Proven) -> bool {
+        proven.response.status == 502
     }
 
     async fn wait_for_head(&self, size: u64) {

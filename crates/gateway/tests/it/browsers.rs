@@ -7,6 +7,7 @@ use crate::{
 use flate2::read::GzDecoder;
 use quorate_gateway::decompress;
 use quorate_proof::{ChainRules, ReceivedResponse};
+use std::collections::BTreeSet;
 
 const BROWSER: &str = "Sec-Fetch-Dest: document|Accept-Encoding: br, GZIP;q=0.5";
 
@@ -67,5 +68,26 @@ async fn only_a_navigation_gets_a_refusal_as_a_page() {
         let request = format!("Sec-Fetch-Mode: {mode}|Content-Range: bytes 0-1/9");
         let received = get(&gateway, &request, "").await;
         assert_eq!((received.status, header(&received, "content-type")), (400, Some(content_type)));
+    }
+}
+
+#[tokio::test]
+async fn after_a_full_slot_only_a_request_without_a_key_is_submitted_again() {
+    let key = "Idempotency-Key: \"0123456789abcdef0123456\"\r\n";
+    for (headers, full_slots, status, submissions) in
+        [("", 2, 200, 3), (key, 2, 502, 1), ("", 20, 502, 9)]
+    {
+        let gateway = TestGateway::with(|config| config.chain = ChainRules::V2).await;
+        let body = ".".repeat(full_slots);
+        let text = format!(
+            "POST /full HTTP/1.1\r\nHost: {AUTHORITY}\r\n{headers}Content-Length: {full_slots}\r\n\
+             \r\n{body}"
+        );
+        let response = round_trip(gateway.address, &text).await.1;
+        assert_eq!(response.status, status);
+        assert_eq!(header(&response, "quorate-retry"), (status == 502).then_some("new-key"));
+        let requests = gateway.replicas.requests();
+        let salts = BTreeSet::from_iter(requests.iter().map(|request| request.salt.0));
+        assert_eq!([requests.len(), salts.len()], [submissions; 2]);
     }
 }

@@ -1,20 +1,17 @@
 //! Lets the read instance answer the reads of one batch in parallel.
 
-use quorate_replica::reads::BODIES_BYTES_MAX;
+use quorate_replica::reads::{BODIES_BYTES_MAX, SLOW_CALL};
 use quorate_types::Response;
-use std::{collections::VecDeque, time::Duration};
+use std::collections::VecDeque;
 use tokio::time::{Instant, timeout, timeout_at};
 
 const PARALLEL_READS: usize = 16;
 
-/// Once one read has held up its batch this long, other batches do not wait for it. The time of the
-/// whole batch does not count. An ordered read runs alone and at both instances, so ordering the
-/// reads of a busy instance would make it busier.
-const SLOW_READ: Duration = Duration::from_millis(250);
-
 pub(crate) type Answers = Vec<Option<Response>>;
 
-/// Appends each read's answer, in their order. Calls `report_slow` for each slow read.
+/// Appends each read's answer, in their order. Calls `report_slow` for each slow read. The time of
+/// the whole batch does not count. An ordered read runs alone and at both instances, so ordering
+/// the reads of a busy instance would make it busier.
 pub(crate) async fn answer_all(
     mut reads: impl Iterator<Item: Future<Output = Option<Response>> + Send + 'static>,
     deadline: Instant,
@@ -28,7 +25,7 @@ pub(crate) async fn answer_all(
         let started = reads.by_ref().take(room);
         tasks.extend(started.map(|read| tokio::spawn(timeout_at(deadline, read))));
         let Some(mut task) = tasks.pop_front() else { return };
-        let joined = match timeout(SLOW_READ, &mut task).await {
+        let joined = match timeout(SLOW_CALL, &mut task).await {
             Ok(joined) => joined,
             Err(_) => {
                 report_slow();
@@ -47,6 +44,7 @@ pub(crate) async fn answer_all(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
     use tokio::time::sleep;
 
     /// Runs reads that take these times. Returns how many were answered, and how many were slow.

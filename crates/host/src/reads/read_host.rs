@@ -12,17 +12,14 @@ use crate::{
     status::first_instance::{FirstInstance, Start},
 };
 use quorate_ledger::Disk;
-use quorate_replica::instance::CallLog as _;
+use quorate_replica::{instance::CallLog as _, reads::SLOW_CALL};
 use quorate_system::locked;
 use quorate_types::{Call, Index};
 use std::{
     convert::Infallible,
     io,
     path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 use tokio::{
@@ -71,7 +68,7 @@ type Job = (u64, Option<Reads>);
 /// The handle of the read instance's thread.
 pub struct ReadHost {
     jobs: mpsc::Sender<Job>,
-    is_ready: Arc<AtomicBool>,
+    first: Arc<InstanceMetrics>,
     call_timeout: Duration,
 }
 
@@ -85,13 +82,10 @@ impl ReadHost {
     ) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (sender, jobs) = mpsc::channel(JOBS_MAX);
-        let is_ready = Arc::default();
-        let host = Self {
-            jobs: sender,
-            is_ready: Arc::clone(&is_ready),
-            call_timeout: rules.call_timeout,
-        };
-        let follower = Follower { history, rules, routes, first, jobs, dropped_size: 0, is_ready };
+        let host =
+            Self { jobs: sender, first: Arc::clone(&first), call_timeout: rules.call_timeout };
+        let follower =
+            Follower { history, rules, routes, first, jobs, dropped_size: 0, waiting: None };
         Program::thread("read-instance").spawn(move || runtime.block_on(follower.run()))?;
         Ok(host)
     }
@@ -115,7 +109,7 @@ impl ReadHost {
     pub fn read(&self, size: u64, calls: Vec<Call>, reply: impl Fn(Answers) + Send + 'static) {
         let deadline = Instant::now() + self.call_timeout;
         let reads = Reads { calls, deadline, answers: Vec::new(), reply: Box::new(reply) };
-        if self.is_ready.load(Relaxed) {
+        if self.first.takes_reads() {
             let _ = self.jobs.try_send((size, Some(reads)));
         }
     }
@@ -133,7 +127,8 @@ struct Follower<D: Disk> {
     jobs: mpsc::Receiver<Job>,
     /// The size that the last dropped job named. An idle log sends no further one.
     dropped_size: u64,
-    is_ready: Arc<AtomicBool>,
+    /// The reads whose size the instance is about to reach.
+    waiting: Option<Reads>,
 }
 
 /// A running read instance, which has executed every entry before `next`.
@@ -209,34 +204,36 @@ impl<D: Disk> Follower<D> {
         running.program.set_live(true).await;
         info!(next = running.next.0, "the read instance runs");
         loop {
-            self.is_ready.fetch_or(self.jobs.is_empty(), Relaxed);
+            while running.next.0 < self.dropped_size.min(self.history.end().0) {
+                let size = self.dropped_size.min(self.history.end().0);
+                self.replay(&mut running, size).await?;
+            }
+            self.first.first.takes_reads.fetch_or(self.jobs.is_empty(), Relaxed);
             let (size, reads) = tokio::select! {
                 job = self.jobs.recv() => job.ok_or("the replica stops")?,
                 exit = running.program.wait() => return Err(exit.to_string()),
             };
+            self.waiting = reads;
             self.replay(&mut running, size).await?;
-            if let Some(reads) = reads
+            if let Some(reads) = self.waiting.take()
                 && running.next.0 == size
             {
                 self.read(&mut running, reads).await;
-                self.replay(&mut running, self.dropped_size).await?;
             }
         }
     }
 
     /// Executes the log up to `size`. It never passes the first instance, which notices switches.
-    async fn replay(&self, running: &mut Running<'_>, size: u64) -> Result<(), String> {
-        let mut state = self.first.first.state.subscribe();
-        let mut reached = std::pin::pin!(async {
+    async fn replay(&mut self, running: &mut Running<'_>, size: u64) -> Result<(), String> {
+        let first = Arc::clone(&self.first);
+        let mut state = first.first.state.subscribe();
+        let reached = async {
             drop(state.wait_for(|it| it.1 >= size && is_same(it.0.as_ref(), running.start)).await);
-        });
-        if timeout(self.rules.call_timeout, &mut reached).await.is_err() {
-            self.is_ready.store(false, Relaxed);
-            reached.await;
-        }
+        };
+        self.without_delaying_reads(reached).await;
         for index in (running.next.0..size).map(Index) {
             let found = self.history.item(index).and_then(|it| self.history.call_at(index, &it));
-            let FirstInstance { differences, lessons, .. } = &self.first.first;
+            let FirstInstance { differences, lessons, .. } = &first.first;
             if let Some((call, logged)) = found.map_err(|it| it.to_string())?
                 && !locked(lessons).leaves_out(index, &logged)
             {
@@ -245,15 +242,13 @@ impl<D: Disk> Follower<D> {
                     sleep(pause).await;
                 }
                 while self.first.disk.check_before().is_err() && !self.jobs.is_closed() {
-                    self.is_ready.store(false, Relaxed);
+                    self.first.first.takes_reads.store(false, Relaxed);
                     sleep(RESTART_PAUSE.0).await;
                 }
                 running.client.announce(running.program, &call).await;
-                let answer = running
-                    .client
-                    .call_scaled(&call, REPLAY_TIMEOUT_FACTOR)
-                    .await
-                    .map_err(|it| it.to_string())?;
+                let answer = running.client.call_scaled(&call, REPLAY_TIMEOUT_FACTOR);
+                let answer = self.without_delaying_reads(answer).await;
+                let answer = answer.map_err(|it| it.to_string())?;
                 locked(lessons).pacing.note_answer(&call, Instant::now());
                 let rules = &self.history.rules;
                 let mut lessons = locked(lessons);
@@ -271,6 +266,16 @@ impl<D: Disk> Follower<D> {
             running.next = index.next();
         }
         Ok(())
+    }
+
+    /// Gives the waiting reads up if this work is slow.
+    async fn without_delaying_reads<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        if let Ok(result) = timeout(SLOW_CALL, &mut work).await {
+            return result;
+        }
+        self.drop_reads();
+        work.await
     }
 
     async fn read(&mut self, running: &mut Running<'_>, mut reads: Reads) {
@@ -298,7 +303,8 @@ impl<D: Disk> Follower<D> {
 
     /// Lets gateways order the waiting reads and new ones. Returns whether reads were taken before.
     fn drop_reads(&mut self) -> bool {
-        let was_ready = self.is_ready.swap(false, Relaxed);
+        let was_ready = self.first.first.takes_reads.swap(false, Relaxed);
+        self.waiting = None;
         while let Ok((size, _)) = self.jobs.try_recv() {
             self.dropped_size = size;
         }

@@ -15,7 +15,10 @@ use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Response};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, atomic::AtomicU8},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU8},
+    },
     time::Duration,
 };
 use tokio::{sync::watch, time::Instant};
@@ -35,6 +38,8 @@ pub(crate) struct FirstInstance {
     pub(crate) state: watch::Sender<(Option<Arc<Start>>, u64)>,
     /// How often the read instance has answered a logged request differently after a read.
     pub(crate) differences: AtomicU8,
+    /// Whether the read instance is ready.
+    pub(crate) takes_reads: AtomicBool,
     pub(crate) lessons: Mutex<ReplayLessons>,
     pub(crate) failed_calls: Mutex<FailedCalls>,
 }

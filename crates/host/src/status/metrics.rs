@@ -16,14 +16,19 @@ use quorate_gateway::{Audience, DifferenceStatus, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
 use quorate_system::metrics::Counter;
 use quorate_system::{locked, metrics::Exposition};
-use quorate_types::{Digest, Index, Refusal, Response, Slot};
+use quorate_types::{Digest, Index, Proven, Refusal, Response, Slot};
 use std::{
-    sync::Mutex,
+    collections::VecDeque,
+    ops::RangeInclusive,
+    sync::{Mutex, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 /// A longer replay deserves a warning.
 const REPLAY_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Of so many full slots, the withheld entries are remembered.
+const FULL_SLOTS_MAX: usize = 16;
 
 /// The state of an instance. The crate's documentation describes each state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -123,6 +128,8 @@ struct Published {
     version: Option<Digest>,
     /// The last slot in which a read timed out without harm to the instance.
     late_slot: Option<Slot>,
+    /// The entries that the instance did not get, because their slots were full.
+    withheld: VecDeque<RangeInclusive<Index>>,
     progress: Option<ReplayProgress>,
     /// The time that the calls since the start point took, and that a restore would take again.
     /// It leaves out the time of `timers`.
@@ -220,14 +227,33 @@ impl InstanceMetrics {
         published.findings = findings;
     }
 
-    /// Returns the last slot in which a read timed out and the instance stayed in step. The request
-    /// was at fault then, not the instance.
+    /// Returns the last slot that was full, or in which a read timed out and the instance stayed in
+    /// step. The requests were at fault then, not the instance.
     pub fn late_slot(&self) -> Option<Slot> {
         locked(&self.published).late_slot
     }
 
     pub(crate) fn publish_late(&self, slot: Slot) {
         locked(&self.published).late_slot = Some(slot);
+    }
+
+    pub(crate) fn publish_withheld(&self, slot: Slot, entries: RangeInclusive<Index>) {
+        self.publish_late(slot);
+        let withheld = &mut locked(&self.published).withheld;
+        withheld.truncate(FULL_SLOTS_MAX - 1);
+        withheld.push_front(entries);
+    }
+
+    /// Returns whether a request was not executed only because its slot was full. Any other one
+    /// without an answer may have crashed the instances, so nobody may repeat it unasked.
+    pub fn was_withheld(&self, proven: &Proven) -> bool {
+        let has_it = |entries: &RangeInclusive<Index>| entries.contains(&proven.facts.index);
+        is_unanswered(&proven.response) && locked(&self.published).withheld.iter().any(has_it)
+    }
+
+    /// Returns whether the read instance takes reads.
+    pub fn takes_reads(&self) -> bool {
+        self.first.takes_reads.load(Ordering::Relaxed)
     }
 
     /// Returns the URL of the program that this replica runs, once it listens.

@@ -6,10 +6,11 @@ use crate::{
 };
 use quorate_client::{Endpoint, Url};
 use quorate_ledger::{Log, MemoryDisk, Owner};
-use quorate_proof::{Coverage, Entry, EntryKind, with_defaults};
+use quorate_proof::{Coverage, Entry, EntryKind, delivery::SILENT_DETAIL, with_defaults};
 use quorate_replica::instance::Return;
 use quorate_types::{
-    Chain, Digest, Epoch, Exchange, Index, LogItem, ReplicaId, Request, Response, Salt, UnixMillis,
+    Chain, Digest, EntryFacts, Epoch, Exchange, Index, LogItem, Proven, ReplicaId, Request,
+    Response, Salt, UnixMillis,
 };
 use std::{
     cell::Cell,
@@ -43,6 +44,7 @@ struct Fixture {
 thread_local! {
     /// The call timeout of the hosts that this test starts.
     static CALL_TIMEOUT: Cell<Duration> = const { Cell::new(Duration::from_secs(30)) };
+    static BODY_MAX: Cell<usize> = const { Cell::new(1000) };
 }
 
 /// Shortens the call timeout, for a test that waits for it.
@@ -64,7 +66,7 @@ fn replica_rules() -> quorate_replica::ExecutionRules {
         coverage: Coverage::default(),
         policy: Digest([3; 32]),
         genesis: TIME,
-        body_max: 1000,
+        body_max: BODY_MAX.get(),
         replay_window: 100,
         replay_signed_max: 100,
         has_instances: true,
@@ -140,7 +142,7 @@ impl Fixture {
             coverage: Coverage::default(),
             volatile: Vec::new(),
             canonical_json: false,
-            body_max: 1000,
+            body_max: BODY_MAX.get(),
             call_timeout: CALL_TIMEOUT.get(),
             reserved_paths: Vec::new(),
             hardening: quorate_proof::Hardening::V1,
@@ -302,6 +304,40 @@ async fn a_request_that_only_reads_may_take_too_long() {
     fixture.record("/b", text_response("x"));
     fixture.record("/read", text_response("y"));
     assert_eq!(fixture.call(4, &[(5, "/c")]).await, some(&["x"]));
+}
+
+#[tokio::test]
+async fn the_calls_after_a_full_slots_last_answer_are_withheld_without_harm() {
+    BODY_MAX.set(32 << 20);
+    let long = "x".repeat(25 << 20);
+    let reply = ok(&long);
+    let fake = FakeInstance::start(move |request, _| match request.starts_with("POST /long ") {
+        true => Behaviour::Reply(reply.clone()),
+        false => Behaviour::Reply(ok("x")),
+    })
+    .await;
+    let mut fixture = Fixture::new(&fake.address, None, true, &[]);
+    let answers = fixture.call(1, &[(1, "/long"), (2, "/long"), (3, "/a"), (4, "/b")]).await;
+    let lengths = Vec::from_iter(answers.iter().map(|body| body.as_ref().map(String::len)));
+    assert_eq!(lengths, [Some(long.len()), Some(long.len()), None, None]);
+    assert_eq!(fake.request_lines().len(), 2);
+    assert_eq!(fixture.host.metrics().late_slot(), Some(Slot(1)));
+
+    let silent = Response::problem(502, "copies-silent", SILENT_DETAIL);
+    let was_withheld = |index, response: &Response| {
+        let (index, state, salt) = (Index(index), Digest::ZERO, Salt([0; 16]));
+        let facts = EntryFacts { index, epoch: Epoch(0), time: TIME, state, salt };
+        let proven = Proven { response: response.clone(), facts, proof: String::new() };
+        fixture.host.metrics().was_withheld(&proven)
+    };
+    assert_eq!([2, 3, 4, 5].map(|index| was_withheld(index, &silent)), [false, true, true, false]);
+    assert!(!was_withheld(3, &text_response("the other instances executed it")));
+
+    ["/long", "/long"].into_iter().for_each(|path| fixture.record(path, text_response(&long)));
+    ["/a", "/b"].into_iter().for_each(|path| fixture.record(path, silent.clone()));
+    fixture.host.on_agreed(Slot(1), false);
+    assert_eq!(fixture.call(2, &[(5, "/a")]).await, some(&["x"]));
+    assert_eq!(fake.request_lines().len(), 3);
 }
 
 #[test]

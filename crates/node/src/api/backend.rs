@@ -114,8 +114,11 @@ impl Node {
     /// Ignores an outage, because an `after` read needs no quorum.
     async fn try_read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
         let routes = &self.config.file().instance.read_routes;
+        let is_served = |instance: &quorate_host::InstanceMetrics| {
+            instance.takes_reads() && route::is_read_path(routes, &request.path)
+        };
         let has_route =
-            self.config.instance().is_none() || route::is_read_path(routes, &request.path);
+            self.config.instance().is_none() || self.status.instance().is_some_and(is_served);
         if !has_route || !is_eligible(request) || self.refusal_of_outsider().is_some() {
             return None;
         }

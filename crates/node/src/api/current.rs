@@ -116,6 +116,10 @@ impl Backend for CurrentNode {
         self.0.borrow().busy_until()
     }
 
+    fn was_withheld(&self, proven: &Proven) -> bool {
+        self.0.borrow().status.instance().is_some_and(|instance| instance.was_withheld(proven))
+    }
+
     async fn status(&self) -> Status {
         let node = self.get();
         node.status_for(Audience::of_gateway(node.config.file().publishes_requests()))

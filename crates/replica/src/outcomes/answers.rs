@@ -10,19 +10,24 @@ use crate::{
     ticks,
 };
 use borsh::BorshSerialize as _;
-use quorate_proof::{ChainRules, passing::FIRST_ANSWER, response_content};
+use quorate_proof::{ChainRules, delivery::SILENT_DETAIL, passing::FIRST_ANSWER, response_content};
 use quorate_types::{Call, Digest, Exchange, Request, Response, Sha256};
 use std::sync::LazyLock;
 
 /// The most bytes of answers in one slot. They are persisted with the outcome report in one record
-/// of the write-ahead log, which holds at most 64 MiB.
+/// of the write-ahead log, which holds at most 96 MiB.
 #[must_use]
 pub fn slot_bytes_max(chain: ChainRules) -> usize {
     match chain {
         ChainRules::V1 => 8 << 20,
-        ChainRules::V2 => 48 << 20,
+        // The answer that crosses the lower limit is kept.
+        ChainRules::V2 => SLOT_BYTES_FULL + (32 << 20),
     }
 }
+
+/// Once a slot's answers have more bytes, its further calls are withheld. With a layer 2, which
+/// cannot repeat them, their answers are replaced instead.
+pub const SLOT_BYTES_FULL: usize = 48 << 20;
 
 /// The digest by which replicas agree on an answer and fetch it.
 pub(crate) fn digest(answer: &Response) -> Digest {
@@ -197,10 +202,7 @@ const DISAGREE: Substitute = Substitute {
              answer",
 };
 
-const SILENT: Substitute = Substitute {
-    code: "copies-silent",
-    detail: "too few of the service's instances answered; the request counts as not executed",
-};
+const SILENT: Substitute = Substitute { code: "copies-silent", detail: SILENT_DETAIL };
 
 const TOO_LARGE: Substitute =
     Substitute { code: "copy-too-large", detail: "the service gave a longer answer than is taken" };

@@ -129,6 +129,11 @@ impl Outcomes {
         self.awaited.as_ref().map(|awaited| awaited.slot)
     }
 
+    /// That slot, until the instance has answered it.
+    pub(crate) fn unanswered(&self) -> Option<Slot> {
+        self.awaited().filter(|slot| !self.slots.get(slot).is_some_and(SlotReports::has_own))
+    }
+
     /// The first outcome that was ordered for a slot.
     pub(crate) fn ordered(&self, slot: Slot) -> Option<&Outcome> {
         self.ordered.get(&slot)

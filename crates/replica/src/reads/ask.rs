@@ -42,6 +42,16 @@ const SILENT_IDS: u64 = 32;
 /// of all others would alternate, and each batch costs the same signatures.
 const GATHER_MAX: Duration = Duration::from_millis(5);
 
+/// The slots that a `current` batch may name. Any is safe, because a replica that has executed more
+/// replies `Past`.
+#[derive(Clone, Copy)]
+pub(super) struct Slots {
+    /// The newest proposal. Other replicas are seldom past it.
+    pub(super) newest: Slot,
+    /// The last executed one, while the instance is slow with the next.
+    pub(super) before_slow: Option<Slot>,
+}
+
 /// A batch that has been sent.
 struct Flight {
     reads: Vec<ReadSubmission>,
@@ -58,7 +68,7 @@ struct Flight {
 enum FlightState {
     Waiting,
     Proven,
-    Repeat,
+    Repeat(Slot),
     Failed,
 }
 
@@ -74,6 +84,8 @@ pub(super) struct Asker {
     /// The last id that was sent, and the last one to which each peer replied.
     id: u64,
     replied: BTreeMap<ReplicaId, u64>,
+    /// The newest slot after which a batch had to be repeated with a later one.
+    passed: Option<Slot>,
     paused_until: Time,
     paused_routes: BTreeMap<String, Time>,
 }
@@ -94,6 +106,7 @@ impl Asker {
             gather: Default::default(),
             id: is_current.into(),
             replied,
+            passed: None,
             paused_until,
             paused_routes,
         }
@@ -138,13 +151,14 @@ impl Asker {
         }
     }
 
-    pub(super) fn next_deadline(&self, now: Time) -> Option<Time> {
+    pub(super) fn next_deadline(&self, now: Time, slow_at: Option<Time>) -> Option<Time> {
         let starting = self.flights.iter().filter(|it| it.replies.has(&ReadReply::Starting));
         let deadlines =
             self.flights.iter().map(|it| it.until).chain(self.queue.front().map(|it| it.1));
         let gathering = self.queue.front().map(|_| self.gather.1);
         deadlines
             .chain(gathering)
+            .chain(self.flights.first().and(slow_at))
             .chain(starting.flat_map(|it| [it.retry_at, it.retry_at.plus(SILENT_AFTER)]))
             .filter(|it| *it > now)
             .min()
@@ -154,13 +168,13 @@ impl Asker {
     pub(super) fn poll<P: Protocol>(
         &mut self,
         at: Moment,
-        newest: Slot,
+        slots: Slots,
         quorum: &ReadQuorum,
         facts: Facts<'_>,
         out: &mut Effects<P>,
     ) -> Option<ReadBatch> {
         for number in (0..self.flights.len()).rev() {
-            match self.state(number, at.now, newest, quorum, facts) {
+            match self.state(number, at.now, slots, quorum, facts) {
                 FlightState::Waiting => {}
                 FlightState::Proven => {
                     let Flight { reads, replies, sent_at, .. } = self.flights.remove(number);
@@ -168,9 +182,13 @@ impl Asker {
                     self.gather = (READS_MAX.min(reads.len() + self.queue.len()), until);
                     replies.prove(&reads, facts.log, out);
                 }
-                FlightState::Repeat => {
-                    let Flight { reads, until, attempts, .. } = self.flights.remove(number);
-                    return Some(self.send(at, reads, newest, (attempts + 1, until), out));
+                FlightState::Repeat(next) => {
+                    let Flight { reads, until, attempts, slot, replies, .. } =
+                        self.flights.remove(number);
+                    if replies.has(&ReadReply::Past) {
+                        self.passed = self.passed.max(Some(slot));
+                    }
+                    return Some(self.send(at, reads, next, (attempts + 1, until), out));
                 }
                 FlightState::Failed => self.give_up(number, at.now, out),
             }
@@ -179,16 +197,22 @@ impl Asker {
         let expired = self.queue.iter().take_while(|it| is_paused || it.1 <= at.now).count();
         out.extend(self.queue.drain(..expired).map(|it| not_read(&it.0)));
         let reads = self.next_batch(at.now, facts)?;
-        // Other replicas are seldom past the newest proposal. A site that is cut off never gets it.
-        let slot = if self.is_current { newest } else { facts.log.executed() };
+        // A site that is cut off never gets the newest proposal.
+        let usual = if self.is_current { slots.newest } else { facts.log.executed() };
+        let slot = self.before_slow(slots).unwrap_or(usual);
         Some(self.send(at, reads, slot, (1, at.now.plus(self.timeout)), out))
+    }
+
+    /// Returns the slot that avoids a slow one, unless the others are known to be past it.
+    fn before_slow(&self, slots: Slots) -> Option<Slot> {
+        slots.before_slow.filter(|slot| Some(*slot) > self.passed)
     }
 
     fn state(
         &mut self,
         number: usize,
         now: Time,
-        newest: Slot,
+        slots: Slots,
         quorum: &ReadQuorum,
         facts: Facts<'_>,
     ) -> FlightState {
@@ -216,9 +240,15 @@ impl Asker {
             FlightState::Failed
         } else if may_repeat
             && (is_starting && now >= retry_at.plus(timeout)
-                || !is_possible && is_past && newest > *slot)
+                || !is_possible && is_past && slots.newest > *slot)
         {
-            FlightState::Repeat
+            FlightState::Repeat(slots.newest)
+        } else if let Some(earlier) = self.before_slow(slots)
+            && earlier < *slot
+            && !(is_past || is_starting)
+            && *attempts < ATTEMPTS_MAX
+        {
+            FlightState::Repeat(earlier)
         } else {
             FlightState::Waiting
         }

@@ -27,7 +27,7 @@ use crate::{
     port::{Effect, Effects, Reply, Timer},
 };
 use answer::{Answerer, DueBatch};
-use ask::Asker;
+use ask::{Asker, Slots};
 use collect::OwnAnswers;
 use quorate_proof::{Frontier, Policy, ReadQuorum, leaf_hash, read::ReadStatement};
 use quorate_protocol::{Protocol, To};
@@ -36,6 +36,9 @@ use std::{sync::Arc, time::Duration};
 
 /// Once a batch's bodies have this many bytes, its other reads are ordered.
 pub const BODIES_BYTES_MAX: usize = 4 << 20;
+
+/// Once an instance has worked on one call or slot for so long, reads do not wait for it.
+pub const SLOW_CALL: Duration = Duration::from_millis(250);
 
 /// The bounds of a batch, and how many batches of each kind a replica has in flight.
 const READS_MAX: usize = 256;
@@ -63,6 +66,8 @@ pub(crate) struct Reads {
     askers: [Asker; 2],
     answerer: Answerer,
     budget: budget::ReadBudget,
+    /// The slot on which the instance works, and when that counts as slow.
+    working: Option<(Slot, Time)>,
     wake_at: Option<Time>,
 }
 
@@ -73,6 +78,7 @@ impl Reads {
             askers: [false, true].map(|is_current| Asker::new(config.clone(), is_current)),
             answerer: Answerer::new(config.clone()),
             budget: Default::default(),
+            working: None,
             wake_at: None,
             config,
         }
@@ -159,10 +165,12 @@ impl Reads {
     }
 
     /// Finishes and sends batches. Returns a request that this replica has to order for itself.
+    /// `working` is the slot that its instance has not answered yet.
     pub(crate) fn poll<P: Protocol>(
         &mut self,
         at: Moment,
         proposed: Slot,
+        working: Option<Slot>,
         facts: Facts<'_>,
         out: &mut Effects<P>,
     ) -> Option<Arc<Request>> {
@@ -171,14 +179,20 @@ impl Reads {
         }
         let decided = facts.log.decided().last_key_value().map_or(Slot(0), |it| *it.0);
         let newest = proposed.max(decided).max(facts.log.executed());
+        let known = self.working.filter(|(slot, _slow_at)| Some(*slot) == working);
+        self.working = known.or(working.map(|slot| (slot, at.now.plus(SLOW_CALL))));
+        let slow_at = self.working.map(|(_slot, slow_at)| slow_at);
+        let is_slow = slow_at.is_some_and(|slow_at| slow_at <= at.now);
+        let slots = Slots { newest, before_slow: is_slow.then(|| facts.log.executed()) };
         for kind in 0..self.askers.len() {
             while let Some(batch) =
-                self.askers[kind].poll(at, newest, self.quorum.as_ref()?, facts, out)
+                self.askers[kind].poll(at, slots, self.quorum.as_ref()?, facts, out)
             {
                 self.on_message(at, self.config.me, ReadMessage::Ask(batch), facts, out);
             }
         }
-        if let Some(next) = self.askers.iter().filter_map(|it| it.next_deadline(at.now)).min()
+        if let Some(next) =
+            self.askers.iter().filter_map(|it| it.next_deadline(at.now, slow_at)).min()
             && self.wake_at.is_none_or(|it| it <= at.now || next < it)
         {
             self.wake_at = Some(next);

@@ -217,9 +217,8 @@ impl Search<'_> {
             }
         }
         notes.extend(settings.drop_version_headers(&expected));
-        let warnings = expected.iter().flatten().flat_map(quorate_host::header_warnings);
-        let warnings = warnings.map(|text| format!("warning: {text} (header-not-ascii)"));
-        notes.extend(std::collections::BTreeSet::from_iter(warnings));
+        notes.extend(super::file_routes::notes(&settings, &calls, &expected));
+        notes.extend(header_notes(&expected));
         let untested = untested(&calls, &expected);
         match checkpoints {
             Some(Err(_)) => propose_checkpoints(&mut settings, false),
@@ -237,6 +236,11 @@ impl Search<'_> {
             has_paused,
         })
     }
+}
+
+fn header_notes(results: &[CallResult]) -> std::collections::BTreeSet<String> {
+    let warnings = results.iter().flatten().flat_map(quorate_host::header_warnings);
+    warnings.map(|text| format!("warning: {text} (header-not-ascii)")).collect()
 }
 
 fn unchecked_timers(settings: &Settings, seconds: u64) -> Option<String> {

@@ -175,7 +175,8 @@ impl Inner {
             client.allowing_longer(self.per_mebibyte * mebibytes)
         });
         let client = extended.as_ref().unwrap_or(&self.client);
-        let result = match self.reads.as_ref().map(|it| it.kind(&self.client, &call)) {
+        let asked = self.reads.as_ref().map(|it| it.kind(&self.client, &call));
+        let result = match asked.or(is_browser.then_some(ReadKind::Current)) {
             Some(kind) => client.read(&order, call, kind).await,
             None => client.call(&order, call).await.map(|it| ReadAnswer::Ordered(it.into())),
         };

@@ -1,0 +1,95 @@
+//! A program's site in a browser, with real processes.
+
+use crate::{
+    binary::User,
+    programs::run_line,
+    proxy::{Proxy, header, read_response},
+    running::{Dev, free_ports, gateway, wait_for},
+};
+use quorate_proof::ReceivedResponse;
+use std::{fs, io::Write as _, net::TcpStream, thread};
+
+const BROWSER: &str = "Sec-Fetch-Dest: document\r\nSec-Fetch-Mode: navigate\r\n";
+const FILE_BYTES: usize = 13_000_000;
+
+const SITE: &str = r#"
+import http.server, sys, time
+
+class Site(http.server.BaseHTTPRequestHandler):
+    forms = 0
+
+    def do_GET(self):
+        body = b"x" * 13_000_000 if self.path == "/manual" else b"%d" % Site.forms
+        self.send_response(200)
+        self.send_header("Content-Length", len(body))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_POST(self):
+        time.sleep(int(self.path[1:]))
+        Site.forms += 1
+        self.do_GET()
+
+class Server(http.server.HTTPServer):
+    request_queue_size = 64
+
+Server(("127.0.0.1", int(sys.argv[1])), Site).serve_forever()
+"#;
+
+fn start(user: &User, options: &[&str]) -> (Dev, String) {
+    fs::create_dir(user.path("shop")).unwrap();
+    user.write("shop/shop.py", SITE);
+    let (port, run) = (free_ports().to_string(), run_line());
+    let usual = ["--dir", "c", "--port", &port, "--run", &run, "--files", "shop"];
+    let dev = Dev::start(user, &[&usual, options, &["--call-timeout", "60000"]].concat());
+    let url = gateway(&dev.event("ready"), 0);
+    (dev, url)
+}
+
+fn browse(url: &str, method: &str, path: &str) -> ReceivedResponse {
+    let host = url.strip_prefix("http://").unwrap();
+    let mut stream = TcpStream::connect(host).unwrap();
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{BROWSER}\r\n");
+    stream.write_all(request.as_bytes()).unwrap();
+    read_response(&mut stream, method)
+}
+
+#[test]
+fn parallel_downloads_all_arrive_and_the_log_and_its_backup_hold_their_file_once() {
+    let user = User::new();
+    let (mut dev, url) = start(&user, &[]);
+    let proxy = Proxy::start(&user, &["--policy", "c/policy.txt", &url]);
+    thread::scope(|scope| {
+        // The downloads gather behind it.
+        scope.spawn(|| browse(&url, "POST", "/1"));
+        let direct = || browse(&url, "GET", "/manual");
+        let verified = || proxy.request("GET /manual", BROWSER, "");
+        let all = [(); 3].map(|()| [scope.spawn(direct), scope.spawn(verified)]);
+        for response in all.into_iter().flatten().map(|download| download.join().unwrap()) {
+            assert_eq!((response.status, response.body.len()), (200, FILE_BYTES));
+        }
+    });
+    dev.stop();
+    user.line("snapshot --config c/r0/quorate.toml backup").exits(0);
+    for folder in ["c/r0/data", "backup"] {
+        let stored = fs::metadata(user.path(&format!("{folder}/log/log-exchanges"))).unwrap();
+        assert_eq!(stored.len() / FILE_BYTES as u64, 1, "{folder}");
+    }
+    user.line("audit --policy c/policy.txt backup").exits(0);
+}
+
+#[test]
+fn a_browser_reads_on_a_read_route_and_its_slow_form_is_saved_once() {
+    let user = User::new();
+    let (_dev, url) = start(&user, &["--read-route", "/static/*"]);
+    let proxy = Proxy::start(&user, &["--policy", "c/policy.txt", &url]);
+    let is_read = |response: ReceivedResponse| header(&response, "quorate-read-proof").is_some();
+    wait_for("a read at the gateway", || is_read(browse(&url, "GET", "/static/a")));
+    wait_for("a read at the proxy", || is_read(proxy.request("GET /static/a", BROWSER, "")));
+    assert!(!is_read(browse(&url, "GET", "/page")) && !is_read(proxy.get("/static/a")));
+
+    // That is longer than a gateway's own timeout, and than a client's.
+    let form = proxy.request("POST /12", BROWSER, "");
+    assert_eq!((form.status, &form.body[..]), (200, &b"1"[..]));
+    assert_eq!(browse(&url, "GET", "/static/a").body, "1");
+}
