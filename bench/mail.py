@@ -1,5 +1,7 @@
 """Times mail from a request to a relay with STARTTLS and a login. Usage: mail.py QUORATE PORT"""
 
+from __future__ import annotations
+
 import json
 import subprocess
 import sys

@@ -17,12 +17,16 @@ from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 TLS = Path(__file__).resolve().parents[2] / "crates/gateway/testdata/tls"
 
 
+def record(line: str) -> None:
+    with open(sys.argv[2], "a") as file:
+        print(line, file=file)
+
+
 class Recorder:
     async def handle_DATA(self, _server: SMTP, _session: Session, envelope: Envelope) -> str:
         text = (envelope.original_content or b"").decode(errors="replace")
         mail = {"time": time.time(), "to": envelope.rcpt_tos, "text": text}
-        with open(sys.argv[2], "a") as file:
-            print(json.dumps(mail), file=file)
+        record(json.dumps(mail))
         return "250 OK"
 
 

@@ -6,7 +6,7 @@ use http::{
     HeaderMap, HeaderValue,
     header::{CONTENT_ENCODING, CONTENT_LENGTH, VARY},
 };
-use quorate_proof::delivery::ACCEPT_GZIP;
+use quorate_proof::delivery::{ACCEPT_GZIP, COMPRESSED_BYTES_MAX};
 use std::{
     io::{self, Write as _},
     mem::take,
@@ -16,11 +16,13 @@ use std::{
 pub(crate) struct Decoder {
     gzip: Option<GzDecoder<Vec<u8>>>,
     pub(crate) received: Bytes,
+    /// The compressed bytes so far. Empty blocks could go on forever.
+    used: usize,
 }
 
 impl Decoder {
     pub(crate) fn plain() -> Self {
-        Self { gzip: None, received: Bytes::new() }
+        Self { gzip: None, received: Bytes::new(), used: 0 }
     }
 
     /// Removes what the compression has added to these headers.
@@ -54,9 +56,11 @@ impl Decoder {
         let Some(gzip) = self.gzip.as_mut().filter(|_gzip| !self.received.is_empty()) else {
             return Ok(take(&mut self.received));
         };
-        match gzip.write(&self.received)? {
-            0 => return Err(io::Error::other("data follows the compressed body")),
-            used => self.received.advance(used),
+        let used = gzip.write(&self.received)?;
+        self.received.advance(used);
+        self.used += used;
+        if used == 0 || self.used > COMPRESSED_BYTES_MAX {
+            return Err(io::Error::other("the compressed body is too long, or data follows it"));
         }
         gzip.flush()?;
         Ok(take(gzip.get_mut()).into())
@@ -111,5 +115,12 @@ mod tests {
         for broken in [&body[..body.len() - 1], &body[1..], &[&body[..], b"x"].concat()] {
             assert!(decode(&[ACCEPT_GZIP], broken, 100).is_err());
         }
+    }
+
+    #[test]
+    fn a_body_is_refused_once_its_compressed_bytes_exceed_the_limit() {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::none());
+        encoder.write_all(&vec![0; COMPRESSED_BYTES_MAX]).unwrap();
+        assert!(decode(&[ACCEPT_GZIP], &encoder.finish().unwrap(), 1 << 16).is_err());
     }
 }

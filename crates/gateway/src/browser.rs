@@ -1,6 +1,9 @@
 //! Recognises the requests of browsers, and shows a person a refusal as a page.
 
-use crate::response::{Reply, preferences_in};
+use crate::{
+    limits::HOPS,
+    response::{Reply, preferences_in},
+};
 use http::{
     HeaderMap, HeaderValue, Method,
     header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE},
@@ -10,14 +13,14 @@ use quorate_proof::{idempotency, read::READ};
 use quorate_types::Refusal;
 
 /// Whether nobody verifies the response to a request with these headers, in lower case. Node's
-/// `fetch` sends only `Sec-Fetch-Mode: cors`.
+/// `fetch` sends only `Sec-Fetch-Mode: cors`. A router verifies what it has forwarded.
 pub fn is_browser_request<'a>(headers: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
     let mut is_browser = false;
     for (name, value) in headers {
         match name {
             "sec-fetch-dest" => is_browser = true,
             "sec-fetch-mode" => is_browser |= value != "cors",
-            idempotency::HEADER | READ | "signature" => return false,
+            idempotency::HEADER | READ | HOPS | "signature" => return false,
             "prefer" if preferences_in(value).any(|it| it.0.eq_ignore_ascii_case("proof")) => {
                 return false;
             }
@@ -84,6 +87,7 @@ mod tests {
             ("sec-fetch-dest:empty|idempotency-key:k", false),
             ("signature:s|sec-fetch-dest:empty", false),
             ("sec-fetch-dest:empty|quorate-read:current", false),
+            ("quorate-forwarded:1|sec-fetch-dest:empty", false),
             ("sec-fetch-dest:empty|prefer:wait=5, Proof=inline", false),
         ] {
             let headers = lines.split('|').map(|line| line.split_once(':').unwrap());

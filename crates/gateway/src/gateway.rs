@@ -12,7 +12,7 @@ use crate::{
     frontend::Permits,
     limits::HOPS,
     listener::{Call, Forwarded, Handler, Listener},
-    response::{ProofPreference, Reply},
+    response::{ProofPreference, Reply, without_inline_proof},
     well_known::{self, PLAIN_TEXT, Page},
 };
 use http::{HeaderMap, HeaderValue};
@@ -105,8 +105,9 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         if other.is_some() {
             permits.in_flight.permit.check_may_forward(&permits.body_permit, call.limits)?;
         }
+        let is_browser = is_from_browser(headers);
         // A browser cannot ask for that. What is not on a read route is ordered anyway.
-        let unasked = (other.is_none() && is_from_browser(headers)).then_some(ReadKind::Current);
+        let unasked = (other.is_none() && is_browser).then_some(ReadKind::Current);
         let errand = Errand {
             limit: call.limits.certify_timeout_for(request.body.len()),
             read: read_kind(headers)?.or(unasked),
@@ -148,6 +149,9 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         )?;
         if let Some(Ok(group)) = group.map(|it| HeaderValue::try_from(it.to_string())) {
             reply.0.headers_mut().insert("quorate-group", group);
+        }
+        if is_browser {
+            without_inline_proof(&mut reply);
         }
         if was_withheld {
             let (name, value) = RETRY_WITH_NEW_KEY;

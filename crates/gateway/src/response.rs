@@ -41,6 +41,12 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 /// The head and body of a response.
 pub(crate) type Reply = (Response<()>, Bytes);
 
+/// Saves a browser the bytes of a proof that nobody reads, and that a front end may find too long.
+pub(crate) fn without_inline_proof((response, _body): &mut Reply) {
+    response.headers_mut().remove(QUORATE_PROOF);
+    response.headers_mut().remove(QUORATE_READ_PROOF);
+}
+
 /// Returns the name and value of each preference (RFC 7240) that has a value.
 pub(crate) fn preferences(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());

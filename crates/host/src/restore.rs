@@ -506,7 +506,7 @@ impl<D: Disk> Restorer<D> {
             if may_withhold && bytes > bytes_max {
                 self.tracker.on_no_answer(&mut served, call, CallFailure::Withheld);
                 let last = calls.last().unwrap_or(call);
-                self.metrics.publish_withheld(slot, call.index..=last.index);
+                self.metrics.publish_withheld(slot, call.index..last.index.next());
                 break;
             }
             let Self { kind, tracker, history, .. } = self;

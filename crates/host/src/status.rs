@@ -6,6 +6,7 @@ pub(super) mod failed_calls;
 pub(super) mod findings;
 pub(super) mod first_instance;
 pub(super) mod full_disk;
+mod full_slots;
 pub(super) mod metrics;
 pub(super) mod pacing;
 mod progress;

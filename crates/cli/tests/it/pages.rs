@@ -4,7 +4,7 @@ use crate::{
     binary::User,
     programs::run_line,
     proxy::{Proxy, header, read_response},
-    running::{Dev, free_ports, gateway, wait_for},
+    running::{Dev, free_ports, free_ports_for, gateway, wait_for},
 };
 use quorate_proof::ReceivedResponse;
 use std::{fs, io::Write as _, net::TcpStream, thread};
@@ -84,12 +84,28 @@ fn a_browser_reads_on_a_read_route_and_its_slow_form_is_saved_once() {
     let (_dev, url) = start(&user, &["--read-route", "/static/*"]);
     let proxy = Proxy::start(&user, &["--policy", "c/policy.txt", &url]);
     let is_read = |response: ReceivedResponse| header(&response, "quorate-read-proof").is_some();
-    wait_for("a read at the gateway", || is_read(browse(&url, "GET", "/static/a")));
+    let is_logged = |path| header(&browse(&url, "GET", path), "link").is_some();
+    wait_for("a read at the gateway", || !is_logged("/static/a"));
     wait_for("a read at the proxy", || is_read(proxy.request("GET /static/a", BROWSER, "")));
-    assert!(!is_read(browse(&url, "GET", "/page")) && !is_read(proxy.get("/static/a")));
+    assert!(is_logged("/page") && !is_read(proxy.get("/static/a")));
 
     // That is longer than a gateway's own timeout, and than a client's.
     let form = proxy.request("POST /12", BROWSER, "");
     assert_eq!((form.status, &form.body[..]), (200, &b"1"[..]));
     assert_eq!(browse(&url, "GET", "/static/a").body, "1");
+}
+
+#[test]
+fn a_browser_gets_either_groups_response_at_one_gateway_and_no_inline_proof() {
+    let (user, port) = (User::new(), free_ports_for(20).to_string());
+    let dev = Dev::start(&user, &["--groups", "2", "--dir", "c", "--port", &port]);
+    let url = gateway(&dev.event("ready"), 1);
+    for path in ["/kv/a", "/kv/b"] {
+        user.line(&format!("curl -X PUT -d tea {url}{path}")).exits(0);
+        // The first reads are ordered, because the replicas have just started.
+        for response in [(); 5].map(|()| browse(&url, "GET", path)) {
+            assert_eq!((response.status, &response.body[..]), (200, &b"tea"[..]));
+            assert!(response.fields.iter().all(|(name, _value)| !name.ends_with("proof")));
+        }
+    }
 }

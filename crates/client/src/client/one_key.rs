@@ -94,16 +94,28 @@ pub(super) fn proven_refusal(
 /// another key. A false header can only repeat what had no effect.
 pub(super) fn asks_for_new_key(sent: &SentRequest, response: &ReceivedResponse) -> bool {
     let (name, value) = RETRY_WITH_NEW_KEY;
-    let is_silent = || response.body == Response::problem(502, "copies-silent", SILENT_DETAIL).body;
-    response.status == 502
-        && header(response, name) == Some(value)
-        && (sent.method == "HEAD" || is_silent())
+    if response.status != 502 || header(response, name) != Some(value) {
+        return false;
+    }
+    let silent = Response::problem(502, "copies-silent", SILENT_DETAIL).body;
+    match sent.method.as_str() {
+        "HEAD" => header(response, "content-length") == Some(&silent.len().to_string()),
+        _ => response.body == silent,
+    }
 }
 
-/// Whether an attempt has timed out, so that the instances may still be executing its request.
+/// Whether a gateway has used the key for another request.
+pub(super) fn is_spoiled(failures: &[(Endpoint, impl Clone + Into<LayeredError>)]) -> bool {
+    has_code(failures, &["field-unbound", KEY_REUSED])
+}
+
+/// Whether the instances may still be executing the request of a failed attempt.
 pub(super) fn may_be_running(failures: &[(Endpoint, impl Clone + Into<LayeredError>)]) -> bool {
-    let mut errors = failures.iter().map(|(_endpoint, error)| error.clone().into());
-    errors.any(|error: LayeredError| matches!(error.code(), "timed-out" | "certify-timeout"))
+    has_code(failures, &["timed-out", "certify-timeout", "request-running"])
+}
+
+fn has_code(failures: &[(Endpoint, impl Clone + Into<LayeredError>)], codes: &[&str]) -> bool {
+    failures.iter().any(|(_endpoint, error)| codes.contains(&error.clone().into().code()))
 }
 
 /// A verified response, with a proof or with a receipt.
@@ -237,9 +249,7 @@ where
         let mut answer = match result {
             Ok(answer) => answer,
             Err(errors) => {
-                let is_spoiled = errors.iter().any(|(_, error)| {
-                    matches!(error.clone().into().code(), "field-unbound" | KEY_REUSED)
-                });
+                let is_spoiled = is_spoiled(&errors);
                 let is_passing = errors.last().is_some_and(|it| it.1.clone().into().is_passing());
                 failures.extend(errors);
                 let pause = Duration::from_secs(BUSY_PAUSE_S.into());

@@ -102,7 +102,7 @@ impl Client {
     async fn read_or_order(
         &self,
         endpoints: &[Endpoint],
-        mut call: Call,
+        call: Call,
         kind: ReadKind,
     ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
         let start = Instant::now();
@@ -119,13 +119,7 @@ impl Client {
                     Ok(success) => success,
                     Err(errors) => {
                         let unanswered = Unanswered::of(&sent, widen(errors));
-                        if self.patience.is_zero() || !one_key::may_be_running(&unanswered.failures)
-                        {
-                            return Err(unanswered);
-                        }
-                        // A gateway has ordered it, and an ordinary call follows that up.
-                        call.fields.push((idempotency::HEADER.to_owned(), unanswered.key));
-                        return Ok(ReadAnswer::Ordered(self.call(endpoints, call).await?.into()));
+                        return self.follow_up(endpoints, call, unanswered).await;
                     }
                 };
             let (sent, elapsed, passed_over) =
@@ -148,6 +142,22 @@ impl Client {
                     ));
                 }
             }
+        }
+        Ok(ReadAnswer::Ordered(self.call(endpoints, call).await?.into()))
+    }
+
+    /// An ordinary call gets around a spoiled key, and waits for a read that a gateway has ordered.
+    async fn follow_up(
+        &self,
+        endpoints: &[Endpoint],
+        mut call: Call,
+        unanswered: Unanswered<LayeredError>,
+    ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
+        if !one_key::is_spoiled(&unanswered.failures) {
+            if self.patience.is_zero() || !one_key::may_be_running(&unanswered.failures) {
+                return Err(unanswered);
+            }
+            call.fields.push((idempotency::HEADER.to_owned(), unanswered.key));
         }
         Ok(ReadAnswer::Ordered(self.call(endpoints, call).await?.into()))
     }

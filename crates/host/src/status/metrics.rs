@@ -5,6 +5,7 @@ use super::{
     failed_calls::FailedCalls,
     findings::ReplayFindings,
     first_instance::FirstInstance,
+    full_slots::WithheldEntries,
     progress::ReplayProgress,
     state_loss::{REPLAY_DIFFERS, StateLoss},
     timer_status::TimerStatus,
@@ -16,19 +17,14 @@ use quorate_gateway::{Audience, DifferenceStatus, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
 use quorate_system::metrics::Counter;
 use quorate_system::{locked, metrics::Exposition};
-use quorate_types::{Digest, Index, Proven, Refusal, Response, Slot};
+use quorate_types::{Digest, Index, Refusal, Response, Slot};
 use std::{
-    collections::VecDeque,
-    ops::RangeInclusive,
     sync::{Mutex, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 /// A longer replay deserves a warning.
 const REPLAY_TIME_MAX: Duration = Duration::from_secs(60);
-
-/// Of so many full slots, the withheld entries are remembered.
-const FULL_SLOTS_MAX: usize = 16;
 
 /// The state of an instance. The crate's documentation describes each state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -80,6 +76,7 @@ pub struct InstanceProblem {
 #[derive(Debug, Default)]
 pub struct InstanceMetrics {
     published: Mutex<Published>,
+    pub(super) withheld: WithheldEntries,
     /// What the read instance follows.
     pub(crate) first: FirstInstance,
     /// The free space that the program's disk must have.
@@ -128,8 +125,6 @@ struct Published {
     version: Option<Digest>,
     /// The last slot in which a read timed out without harm to the instance.
     late_slot: Option<Slot>,
-    /// The entries that the instance did not get, because their slots were full.
-    withheld: VecDeque<RangeInclusive<Index>>,
     progress: Option<ReplayProgress>,
     /// The time that the calls since the start point took, and that a restore would take again.
     /// It leaves out the time of `timers`.
@@ -235,20 +230,6 @@ impl InstanceMetrics {
 
     pub(crate) fn publish_late(&self, slot: Slot) {
         locked(&self.published).late_slot = Some(slot);
-    }
-
-    pub(crate) fn publish_withheld(&self, slot: Slot, entries: RangeInclusive<Index>) {
-        self.publish_late(slot);
-        let withheld = &mut locked(&self.published).withheld;
-        withheld.truncate(FULL_SLOTS_MAX - 1);
-        withheld.push_front(entries);
-    }
-
-    /// Returns whether a request was not executed only because its slot was full. Any other one
-    /// without an answer may have crashed the instances, so nobody may repeat it unasked.
-    pub fn was_withheld(&self, proven: &Proven) -> bool {
-        let has_it = |entries: &RangeInclusive<Index>| entries.contains(&proven.facts.index);
-        is_unanswered(&proven.response) && locked(&self.published).withheld.iter().any(has_it)
     }
 
     /// Returns whether the read instance takes reads.

@@ -319,8 +319,9 @@ impl<D: Disk> SpaceReclaimer<D> {
     fn needed_bodies(&self) -> Result<Vec<Range<u64>>, LogError> {
         let reader = LogReader(Arc::clone(&self.0));
         let first = reader.pruned_below();
+        let window = if reader.has_references() { WINDOW } else { 0 };
         let mut bodies = Vec::new();
-        for index in first..reader.size().min(first + WINDOW) {
+        for index in first..reader.size().min(first + window) {
             bodies.extend(reader.reference(index)?.map(|body| body.range()));
         }
         bodies.sort_unstable_by_key(|body| body.start);

@@ -212,8 +212,6 @@ proptest! {
 fn a_stored_log_with_a_spared_body_opens_whole() {
     let disk = MemoryDisk::new();
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/references");
-    if std::env::var("WRITE").is_ok() {
-        for (f, _) in disk.list().unwrap() {
     for file in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
         disk.set_file(file.file_name().to_str().unwrap(), std::fs::read(file.path()).unwrap());
     }

@@ -146,9 +146,9 @@ fn refusal_for(group: GroupId, error: &SendError) -> Option<Refusal> {
         SendError::Refused(refused) if error.code() == "front-end" => codes::GROUP_FAILED
             .refusal(uncertain(&format!("is behind a front end that answered {}", refused.status))),
         SendError::Refused(refused) => {
-            // `group-down` promises that nothing was executed, which only this gateway can know.
+            // These promise that nothing was executed, which only this gateway can know.
             let known = codes::explain(&refused.code)
-                .filter(|it| **it != codes::GROUP_DOWN)
+                .filter(|it| ![codes::GROUP_DOWN, codes::OVERLOADED].contains(it))
                 .map(|it| it.name);
             let known = known.or((refused.code == "replay-differs").then_some("replay-differs"));
             let detail = uncertain(&format!(

@@ -143,6 +143,9 @@ impl Outlet {
             self.fatal.halt(error.code(), error.to_string());
         }
         drop(log);
+        if let Some(instance) = self.status.instance() {
+            instance.note_full_slots(from, items);
+        }
         self.status.work.end_before(from.0 + items.len() as u64);
         self.with_host(Host::on_log_grown);
         self.read_instance.advance(from.0 + items.len() as u64);

@@ -145,9 +145,14 @@ impl Pruner {
 
     /// Does one step. Returns whether more work remains.
     fn advance(&mut self) -> Result<bool, ArchiveError> {
-        if self.log.free()? {
-            return Ok(true);
+        match self.log.free() {
+            // Once the damaged entry is pruned too, the space can be freed again.
+            Err(LogError::Corrupt { .. }) if self.prune()? => Ok(true),
+            freed => Ok(freed? || self.prune()?),
         }
+    }
+
+    fn prune(&mut self) -> Result<bool, ArchiveError> {
         let pruned = self.reader.pruned_below();
         if let Some(fetched) = self.fetched_without_exchanges(pruned)? {
             self.log.prune(fetched)?;

@@ -176,7 +176,9 @@ impl Inner {
         });
         let client = extended.as_ref().unwrap_or(&self.client);
         let asked = self.reads.as_ref().map(|it| it.kind(&self.client, &call));
-        let result = match asked.or(is_browser.then_some(ReadKind::Current)) {
+        // A read's proof cannot be linked.
+        let unasked = (is_browser && form != Some("proof=link")).then_some(ReadKind::Current);
+        let result = match asked.or(unasked) {
             Some(kind) => client.read(&order, call, kind).await,
             None => client.call(&order, call).await.map(|it| ReadAnswer::Ordered(it.into())),
         };
