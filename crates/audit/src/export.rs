@@ -39,7 +39,8 @@ pub async fn export(config: &Config, to: &Path, listener: &Listener) -> Result<E
     let folder = ExportFolder::lock(&config.data()).map_err(failed)?;
     let folder = folder.ok_or_else(|| Error::failed(CODE, "another export is running"))?;
     // The log is opened later, so it reaches this state.
-    folder.copy_newest_state(&KeptStates::beside(&plan.home)).map_err(failed)?;
+    let copied = folder.copy_newest_state(&KeptStates::beside(&plan.home));
+    copied.map_err(|error| Error::failed(CODE, error))?;
     let mut owned =
         OwnedProgram::at(folder.home(), config, None, listener)?.ok_or_else(no_program)?;
     owned.program.seal();

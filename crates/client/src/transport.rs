@@ -177,8 +177,9 @@ impl Transport {
         request: &SentRequest,
         limit: ExchangeTimeout,
     ) -> Result<Received, TransportError> {
+        let has_room = has_small_head(request);
         let mut request = build_request(endpoint, request)?;
-        if self.asks_for_gzip {
+        if self.asks_for_gzip && has_room {
             request.headers_mut().insert(ACCEPT_GZIP, HeaderValue::from_static("gzip"));
         }
         let (mut pending, mut started) = (self.pool.request(request), Instant::now());
@@ -278,6 +279,12 @@ impl PlainClient {
     ) -> Result<Received, TransportError> {
         self.0.exchange_or_head(endpoint, request, timeout.into()).await
     }
+}
+
+/// Whether the head is so far below a gateway's limits that one more line cannot get it refused.
+fn has_small_head(SentRequest { path, query, fields, .. }: &SentRequest) -> bool {
+    let bytes: usize = fields.iter().map(|(name, value)| name.len() + value.len()).sum();
+    fields.len() < 64 && path.len() + query.len() + bytes < 8 << 10
 }
 
 fn build_request(
