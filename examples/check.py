@@ -25,7 +25,9 @@ JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # p
 # The doctor's command depends on the machine's speed and mechanisms.
 DOCTORS_COMMAND = re.compile(r"\nall responses were equal with:\n\n.*\n\n")
 # So does what it tries on the way.
-DOCTORS_PROGRESS = re.compile(r"trying --|checking (two instances|a slow start|replays)")
+DOCTORS_PROGRESS = re.compile(
+    r"trying |with that, |added --|\[[1-4]/4\] |starting the program|the first difference is in "
+)
 # Only a slow rehearsal is announced.
 REHEARSAL_NOTE = "the replica tries this on a copy of the data first"
 

@@ -3,12 +3,17 @@
 //! | file | holds |
 //! |---|---|
 //! | this | arguments and output |
-//! | [`search`] | runs the checks, and tries further settings |
+//! | [`search`] | tries further settings |
+//! | [`guess`] | the settings that no finding calls for |
+//! | [`stages`] | runs the checks under one choice of settings |
+//! | [`conclusion`] | proposes checkpoints, and adds the last notes |
+//! | [`progress`] | shows what is going on |
 //! | [`settings`] | the settings, and the ports and times that the program needs |
 //! | [`replay`] | the requests that both instances receive |
 //! | [`instances`] | starts two instances in different environments |
 //! | [`compare`] | finds where two responses differ |
 //! | [`checkpoint`] | restarts a program from its files between requests |
+//! | [`start_secret`] | finds values that a restart voids |
 //! | [`databases`] | finds the built-in dump script for its files |
 //! | [`timing`] | pauses between requests, and slows a start |
 //! | [`tls`] | finds a program that speaks TLS |
@@ -24,16 +29,21 @@ mod cause;
 mod checkpoint;
 mod command_line;
 mod compare;
+mod conclusion;
 mod databases;
 mod durations;
 mod file_routes;
 mod findings;
+mod guess;
 mod instances;
+mod progress;
 mod record;
 mod replay;
 mod report;
 mod search;
 mod settings;
+mod stages;
+mod start_secret;
 mod timing;
 mod tls;
 
@@ -47,15 +57,16 @@ use crate::{
         ProgramArguments, check_network, check_root, drop_missing_mechanisms, warn_of_ignored,
     },
 };
-use instances::Service;
+use instances::{Launcher, Service};
 use quorate_compose::Application;
 use quorate_host::{
     CallRules, InstanceProblem,
     program::{Mechanism, NoticeBoard, quote_for_shell},
 };
-use search::{Attempt, Search};
+use search::{Found, Search};
 use serde_json::{Value, json};
 use settings::Settings;
+use stages::{Attempt, Stage, Stages};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -116,6 +127,9 @@ pub(crate) struct Determinism {
     /// Ctrl-C. Then check them. The file suits --replay, and holds any passwords that you send
     #[arg(long, value_name = "FILE", requires = "program", conflicts_with = "replay")]
     record: Option<PathBuf>,
+    /// The port at which --record serves the program [default: 7400, as for `quorate dev`]
+    #[arg(long, requires = "record", value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
     /// With --run, also check that a pause this long, or a start this much slower, changes no
     /// response. That sends the last requests a second time. 0 skips it [default: 70]
     #[arg(long, value_name = "SECONDS")]
@@ -163,7 +177,9 @@ impl Determinism {
             note_if_untraced(spec.rules().has(Mechanism::Trace), console);
         }
         if let Some(path) = &self.record {
-            block_on(record::record(path, settings.clone(), adds_runtimes, console))??;
+            let recording =
+                record::record(path, self.port, settings.clone(), adds_runtimes, console);
+            settings.fit_start(block_on(recording)??);
         }
         let file = self.replay.as_ref().or(self.record.as_ref());
         let replay =
@@ -179,43 +195,58 @@ impl Determinism {
                 spec.edition.get_or_insert(edition);
             }
         }
-        let search = Search {
+        let launcher = Launcher::new(replay.recording.as_ref())?;
+        let search = Search(Stages {
             replay: &replay,
+            launcher: &launcher,
+            calls: replay.calls(launcher.start_time()),
             pause: Duration::from_secs(self.pause.unwrap_or(PAUSE_SECONDS)),
             console,
-        };
-        let (first, best) = block_on(async {
+        });
+        let mut found = Found::default();
+        let ended = block_on(async {
             let stop = stop_signal()?;
             tokio::select! {
-                found = search.run(settings) => found,
+                ended = search.run(settings, &mut found) => ended,
+                never = launcher.starts.show(console) => match never {},
                 () = stop => {
                     exit_at_next_signal();
                     Err(Failure::failed("stopped", "stopped before the check was complete"))
                 }
             }
-        })??;
-        self.report(&started, &first, best.as_ref(), console)
+        })?;
+        match ended {
+            Ok(()) => self.report(&started, &found, launcher.starts.count(), console),
+            Err(failure) => {
+                print_unfinished(&found, launcher.starts.count(), console);
+                Err(failure)
+            }
+        }
     }
 
     /// Prints what the first attempt and the best one have found, and writes the findings' file.
     fn report(
         &self,
         started: &Settings,
-        first: &Attempt,
-        best: Option<&Attempt>,
+        found: &Found,
+        starts: u32,
         console: &Console,
     ) -> Result<Exit, Failure> {
+        let Some((first, last)) = found.first_and_last() else { return Ok(Exit::Done) };
         let has_checkpoints = started.spec().is_some_and(|it| it.checkpoint_entries.is_some());
-        let last = best.unwrap_or(first);
         let findings = self.program.application().and_then(|it| it.findings.as_ref());
         let written = findings.map(|file| findings::write(file, started, &last.settings));
         // The findings' file has all options then.
         let options = findings.and(self.named_files.clone()).or_else(|| last.settings.options());
+        let port = self.port.map(|port| format!(" --port {port}")).unwrap_or_default();
+        let options = options.map(|options| options + &port);
         if console.is_json() {
-            console.json(&as_json(first, last, options));
+            console.json(&as_json(first, last, options, starts));
         } else {
-            console.line(first.report.text().trim_end());
-            print_settings(last, options, best.is_some(), console);
+            if !found.has_printed {
+                console.line(first.report.text().trim_end());
+            }
+            print_settings(found, options, console);
             print_notes(last, self.replay.is_some() || self.record.is_some(), console);
         }
         if let Some((file, written)) = findings.zip(written) {
@@ -288,8 +319,9 @@ impl Determinism {
     }
 }
 
-fn as_json(first: &Attempt, last: &Attempt, options: Option<String>) -> Value {
+fn as_json(first: &Attempt, last: &Attempt, options: Option<String>, starts: u32) -> Value {
     let mut json = first.report.json();
+    json["starts"] = starts.into();
     json["survives_checkpoints"] = last.checkpoints.as_ref().map(Result::is_ok).into();
     json["notes"] = json!(last.notes);
     json["untested"] = json!(last.untested);
@@ -307,17 +339,41 @@ fn as_json(first: &Attempt, last: &Attempt, options: Option<String>) -> Value {
 }
 
 /// Prints the command that works, or else what the best settings leave.
-fn print_settings(last: &Attempt, options: Option<String>, is_amended: bool, console: &Console) {
-    let Some(options) = options else { return };
+fn print_settings(found: &Found, options: Option<String>, console: &Console) {
+    let Some((options, last)) = options.zip(found.attempts.last()) else { return };
+    last.reasons.iter().for_each(|reason| console.note(reason));
     if last.report.is_clean() {
         return console
             .line(format_args!("\nall responses were equal with:\n\n  quorate dev {options}\n"));
     }
-    if is_amended {
+    if found.attempts.len() > 1 {
         console.line(format_args!("\nthe best settings were:\n\n  {options}\n\nthey leave:\n"));
         console.line(last.report.text().trim_end());
     }
     console.line("\nno setting that the doctor knows removes these differences; fix their causes");
+    if !found.useless.is_empty() {
+        console.line(format_args!("these did not help: {}", found.useless.join("; ")));
+    }
+}
+
+/// Prints what a check has found before it was stopped, or failed.
+fn print_unfinished(found: &Found, starts: u32, console: &Console) {
+    let Some((first, last)) = found.first_and_last() else { return };
+    if console.is_json() {
+        return console.json(&as_json(first, last, None, starts));
+    }
+    if !found.has_printed {
+        console.line(first.report.text().trim_end());
+    }
+    if let Some(options) = last.settings.options().filter(|_options| found.attempts.len() > 1) {
+        console.line(format_args!("\nthe best settings so far were:\n\n  {options}\n"));
+        console.line(last.report.text().trim_end());
+    }
+    console.note(match last.stage {
+        _ if !last.report.is_clean() => "not checked: further settings",
+        Stage::Compared => "not checked: a pause, a slow start and checkpoints",
+        Stage::Timed | Stage::Restarted => "not checked: checkpoints",
+    });
 }
 
 fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
@@ -343,7 +399,12 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
     if !has_requests {
         console.note("only a few probes were sent; use --replay to test real requests");
     } else if let Some(reason) = &last.untested {
-        console.note(format_args!("warning: {reason}; correct the requests, or use --record"));
+        let options = last.settings.options().map(|options| format!("{options} "));
+        console.note(format_args!(
+            "warning: {reason}; correct the requests, or record new ones with `quorate doctor \
+             determinism {}--record FILE`",
+            options.unwrap_or_default()
+        ));
     }
     match &last.checkpoints {
         Some(Err(problem)) if problem.code == "program-not-saved" => {

@@ -1,5 +1,6 @@
 //! `quorate doctor`, with instances that run in this process and with programs that it starts.
 
+mod recording;
 mod settings;
 
 use crate::{

@@ -61,10 +61,21 @@ const AFTER_BOTH: &str = "\
     after a slow start, so a restart would fail. Fix: add `timers` to --agree, or switch off \
     background jobs and measure time by the wall clock";
 
+// The advice for a program whose clock and randomness agree already.
+const TRACED_TIME: &str = "\
+    likely cause: a clock that a background thread caches, a timer, or RDTSC. Fix: read the \
+    system's clock during the request, or add `timers` to --agree";
+const TRACED_RANDOM: &str = "\
+    likely cause: a generator that does not ask the system: one in each of several workers or \
+    threads, one that is seeded from an address, RDRAND, or a static copy of OpenSSL. Fix: run one \
+    worker, or see \"What cannot agree\" in docs/tasks/determinism.md";
+
 impl Cause {
     /// Returns the likely cause and its fix as one line, without a final full stop.
-    pub(super) fn advice(self) -> &'static str {
+    pub(super) fn advice(self, is_traced: bool) -> &'static str {
         match self {
+            Self::Time if is_traced => TRACED_TIME,
+            Self::Random | Self::Session if is_traced => TRACED_RANDOM,
             Self::Silence => {
                 "likely cause: the instance crashed, was too slow or sent an invalid response. \
                  Fix: check its output and its response time"
@@ -286,7 +297,10 @@ mod tests {
     #[test]
     fn advice_has_no_full_stop_and_no_double_space() {
         for cause in [Cause::Silence, Cause::Spelling, Cause::Order, Cause::Time, Cause::Random] {
-            assert!(!cause.advice().ends_with('.') && !cause.advice().contains("  "), "{cause:?}");
+            assert!(
+                !cause.advice(false).ends_with('.') && !cause.advice(false).contains("  "),
+                "{cause:?}"
+            );
         }
     }
 }

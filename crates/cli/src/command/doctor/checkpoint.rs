@@ -3,12 +3,12 @@
 use super::{
     compare::{CallResult, Difference, Location, compare},
     databases,
-    instances::Launcher,
+    instances::{Launcher, TempFolder},
     settings::Settings,
 };
 use quorate_host::{
-    CallRules, InstanceProblem, ReplayProgram, ServiceInstance,
-    program::{Mechanism, ProgramPlan},
+    InstanceProblem, ReplayProgram, ServiceInstance,
+    program::Mechanism,
     rehearsal::{ShownData, is_denial, is_write},
 };
 use quorate_types::{Call, Digest, Exchange, Request};
@@ -17,10 +17,14 @@ use std::{
     fs::File,
     io::Read as _,
     path::{Path, PathBuf},
+    thread::available_parallelism,
 };
 
 /// How many differing files are named.
 const FILES_MAX: usize = 8;
+
+/// With so many cores, both instances run at the same time.
+const CORES_FOR_TWO: usize = 4;
 
 /// How much of a file is read to tell whether it is a log.
 const LOG_BYTES_MAX: u64 = 4 << 20;
@@ -33,7 +37,7 @@ const DUMP_FOR_FILES: &str = "a database's files differ between instances, so on
 
 const MAY_CHANGE: &str = "use --checkpoint-entries only if each start may draw that value again";
 
-const ENDS_SESSIONS: &str = "its sessions seem to be in memory, so --checkpoint-entries would log \
+pub(super) const ENDS_SESSIONS: &str = "its sessions seem to be in memory, so --checkpoint-entries would log \
     users out; replicas rehearse a checkpoint with a new login, and hold it back if data is lost";
 
 /// Whether the answers survive checkpoints, or `None` if the requests cannot tell.
@@ -41,13 +45,16 @@ pub(super) type Verdict = Option<Result<(), InstanceProblem>>;
 
 /// What one instance with checkpoints has shown.
 #[derive(Default)]
-struct Run {
-    answers: Vec<CallResult>,
+pub(super) struct Run {
+    pub(super) answers: Vec<CallResult>,
     /// The files at its last checkpoint.
     files: BTreeMap<PathBuf, Digest>,
     /// The folder of that checkpoint, and the one in which the instance went on.
     kept: PathBuf,
-    home: PathBuf,
+    pub(super) home: PathBuf,
+    /// Both lie in it, so they last as long as this.
+    #[expect(dead_code)]
+    folder: Option<TempFolder>,
 }
 
 /// Keeps a recorded pause after a write, in which the program may have finished it.
@@ -64,90 +71,151 @@ pub(super) fn is_meaningful(calls: &[Call]) -> bool {
     calls.iter().rev().skip(1).any(|it| is_write(&it.request))
 }
 
-/// Compares two instances that have checkpoints with each other, and with one that has none. If
-/// only their files differ, it adds dump scripts or fixed addresses, provided that those help.
-pub(super) async fn check(
-    launcher: &Launcher,
-    settings: &mut Settings,
-    calls: &[Call],
-    plain: &[CallResult],
-    notes: &mut Vec<String>,
-) -> Verdict {
-    let runs = match run_both(launcher, settings, calls, "kept").await? {
-        Ok(runs) => runs,
-        Err(problem) => return Some(Err(problem)),
-    };
-    let unwritten = run_without_writes((launcher, settings), calls, plain, &runs[0]).await;
-    let verdict = judge(calls, (plain, &unwritten), &runs, notes);
-    let Some(warning) = differing_files(&runs) else { return verdict };
-    let mut dumped = settings.clone();
-    if !matches!(verdict, Some(Err(_))) && databases::add_scripts(&mut dumped, runs[0].files.keys())
-    {
-        let mut later = Vec::new();
-        let outcome = match run_both(launcher, &dumped, calls, "dumped").await? {
-            Ok(again) => {
-                let verdict = judge(calls, (plain, &unwritten), &again, &mut later);
-                later.extend(differing_files(&again));
-                verdict
+/// Runs instances that have checkpoints.
+#[derive(Clone, Copy)]
+pub(super) struct Check<'a> {
+    pub(super) launcher: &'a Launcher,
+    pub(super) calls: &'a [Call],
+    /// The responses of an instance without checkpoints.
+    pub(super) plain: &'a [CallResult],
+}
+
+/// Two such instances, and what they show.
+struct Comparison {
+    runs: Option<[Run; 2]>,
+    verdict: Verdict,
+    notes: Vec<String>,
+}
+
+impl Check<'_> {
+    /// Compares two of them with each other, and with the plain one. It adds dump scripts for the
+    /// `databases` among the program's files, or fixed addresses, provided that those help.
+    pub(super) async fn run(
+        self,
+        settings: &mut Settings,
+        databases: &[PathBuf],
+        notes: &mut Vec<String>,
+    ) -> Verdict {
+        let mut dumped = settings.clone();
+        let mut dump_problem = None;
+        if databases::add_scripts(&mut dumped, databases.iter()) {
+            let Comparison { runs, verdict, notes: found } = self.compare(&dumped).await;
+            dump_problem = verdict.clone().and_then(Result::err);
+            if dump_problem.is_none() {
+                *settings = dumped;
+                notes.push(DUMP_FOR_FILES.to_owned());
+                notes.extend(found.into_iter().chain(runs.as_ref().and_then(differing_files)));
+                return verdict;
             }
-            Err(problem) => Some(Err(problem)),
-        };
-        if let Some(Err(problem)) = &outcome {
-            notes.extend([
-                warning,
-                format!("the built-in --dump does not help: {}", problem.reason),
-            ]);
+        }
+        let Comparison { runs, verdict, notes: found } = self.compare(settings).await;
+        notes.extend(found);
+        let Some((warning, runs)) = runs.as_ref().and_then(differing_files).zip(runs) else {
             return verdict;
+        };
+        let is_log = |path: &&PathBuf| runs[0].has_appended_text(path);
+        let may_fix = !matches!(verdict, Some(Err(_)));
+        if let Some(problem) = dump_problem.filter(|_problem| may_fix) {
+            let failure = format!("the built-in --dump does not help: {}", problem.reason);
+            notes.extend([warning, failure]);
+        } else if may_fix
+            && !differing_paths(&runs).iter().any(is_log)
+            && let Some(fixed) = self.with_equal_files(settings, &verdict).await
+        {
+            *settings = fixed;
+            notes.push(FIXED_FOR_FILES.to_owned());
+        } else {
+            notes.push(warning);
         }
-        *settings = dumped;
-        later.retain(|note| !notes.contains(note));
-        notes.push(DUMP_FOR_FILES.to_owned());
-        notes.extend(later);
-        return outcome;
+        verdict
     }
-    let mut fixed = settings.clone();
-    if !matches!(verdict, Some(Err(_)))
-        && !differing_paths(&runs).into_iter().any(|path| runs[0].has_appended_text(path))
-        && fixed.add_mechanisms(&[Mechanism::FixedAddresses].into())
-        && let Some(Ok(again)) = run_both(launcher, &fixed, calls, "fixed").await
-        && differing_paths(&again).is_empty()
-        && judge(calls, (plain, &unwritten), &again, &mut Vec::new()) == verdict
-    {
-        *settings = fixed;
-        notes.push(FIXED_FOR_FILES.to_owned());
-    } else {
-        notes.push(warning);
-    }
-    verdict
-}
 
-/// Returns `None` unless replicas would start the program themselves.
-async fn run_both(
-    launcher: &Launcher,
-    settings: &Settings,
-    calls: &[Call],
-    name: &str,
-) -> Option<Result<[Run; 2], InstanceProblem>> {
-    let mut runs = [Run::default(), Run::default()];
-    for (number, run) in runs.iter_mut().enumerate() {
-        let plan = plan_of(launcher, settings, number, name)?;
-        if let Err(problem) = run.send_all(plan, &settings.rules, calls, &restarts(calls)).await {
-            return Some(Err(problem));
+    /// Runs an instance whose only restart comes before the call at this position.
+    pub(super) async fn with_restart(
+        self,
+        settings: &Settings,
+        position: usize,
+    ) -> Option<Result<Run, InstanceProblem>> {
+        self.send_all(settings, 0, &[position].into()).await
+    }
+
+    /// Returns the settings with fixed addresses, if the files are then equal.
+    async fn with_equal_files(self, settings: &Settings, verdict: &Verdict) -> Option<Settings> {
+        let mut fixed = settings.clone();
+        if !fixed.add_mechanisms(&[Mechanism::FixedAddresses].into()) {
+            return None;
+        }
+        let again = self.compare(&fixed).await;
+        (again.verdict == *verdict && differing_paths(&again.runs?).is_empty()).then_some(fixed)
+    }
+
+    async fn compare(self, settings: &Settings) -> Comparison {
+        let mut notes = Vec::new();
+        match self.run_both(settings).await {
+            Some(Ok(runs)) => {
+                let unwritten = self.without_writes(settings, &runs[0]).await;
+                let verdict = judge(self.calls, (self.plain, &unwritten), &runs, &mut notes);
+                Comparison { runs: Some(runs), verdict, notes }
+            }
+            failed => Comparison { runs: None, verdict: failed.map(|it| it.map(drop)), notes },
         }
     }
-    Some(Ok(runs))
-}
 
-fn plan_of(
-    launcher: &Launcher,
-    settings: &Settings,
-    number: usize,
-    name: &str,
-) -> Option<ProgramPlan> {
-    let mut plan = launcher.plan(settings.spec()?, number, settings);
-    // Each needs its own store, which lies beside its folder.
-    plan.home = plan.home.with_extension(name).join("program");
-    Some(plan)
+    async fn run_both(self, settings: &Settings) -> Option<Result<[Run; 2], InstanceProblem>> {
+        let restarts = restarts(self.calls);
+        let [one, other] =
+            [0, 1].map(|number| Box::pin(self.send_all(settings, number, &restarts)));
+        let (one, other) = match available_parallelism().is_ok_and(|it| it.get() >= CORES_FOR_TWO) {
+            true => tokio::join!(one, other),
+            false => match one.await? {
+                Ok(run) => (Some(Ok(run)), other.await),
+                Err(problem) => return Some(Err(problem)),
+            },
+        };
+        let (one, other) = one.zip(other)?;
+        Some(one.and_then(|one| Ok([one, other?])))
+    }
+
+    /// Sends only the reads to a new instance, if a checkpoint has changed an answer. An answer
+    /// that this instance gives too shows no data.
+    async fn without_writes(self, settings: &Settings, run: &Run) -> BTreeMap<usize, CallResult> {
+        let is_read = |position: &usize| !is_write(&self.calls[*position].request);
+        let reads = Vec::from_iter((0..self.calls.len()).filter(is_read));
+        let has_changed = |position: &usize| {
+            let pair = self.plain.get(*position).zip(run.answers.get(*position));
+            pair.is_some_and(|(plain, answer)| !changes(plain, answer).is_empty())
+        };
+        if !reads.iter().any(has_changed) {
+            return BTreeMap::new();
+        }
+        let calls = Vec::from_iter(reads.iter().map(|position| self.calls[*position].clone()));
+        let unwritten =
+            Check { calls: &calls, ..self }.send_all(settings, 0, &BTreeSet::new()).await;
+        // Without these answers, the change only leaves a doubt.
+        let answers = unwritten.and_then(Result::ok).map(|run| run.answers).unwrap_or_default();
+        reads.into_iter().zip(answers).collect()
+    }
+
+    /// Sends the calls, with a checkpoint before each of the positions `restarts`. Returns `None`
+    /// unless replicas would start the program themselves.
+    async fn send_all(
+        self,
+        settings: &Settings,
+        number: usize,
+        restarts: &BTreeSet<usize>,
+    ) -> Option<Result<Run, InstanceProblem>> {
+        let mut plan = self.launcher.plan(settings.spec()?, number, settings);
+        let run = async {
+            let folder = self.launcher.store_folder().map_err(|error| InstanceProblem {
+                code: "program-files",
+                reason: format!("cannot create a temporary folder: {error}"),
+            })?;
+            plan.home = folder.0.join("program");
+            let mut run = Run { home: plan.home.clone(), folder: Some(folder), ..Run::default() };
+            run.send_all(ReplayProgram::new(plan)?, self, settings, restarts).await.map(|()| run)
+        };
+        Some(run.await)
+    }
 }
 
 /// Returns the positions of the calls that follow a checkpoint: one midway, and one after the last
@@ -156,31 +224,6 @@ fn restarts(calls: &[Call]) -> BTreeSet<usize> {
     let before_last = &calls[..calls.len().saturating_sub(1)];
     let last_write = before_last.iter().rposition(|call| is_write(&call.request));
     [calls.len().div_ceil(2)].into_iter().chain(last_write.map(|write| write + 1)).collect()
-}
-
-/// Sends only the reads to a new instance, if a checkpoint has changed an answer. An answer that
-/// this instance gives too shows no data.
-async fn run_without_writes(
-    (launcher, settings): (&Launcher, &Settings),
-    calls: &[Call],
-    plain: &[CallResult],
-    run: &Run,
-) -> BTreeMap<usize, CallResult> {
-    let is_read = |position: &usize| !is_write(&calls[*position].request);
-    let reads = Vec::from_iter((0..calls.len()).filter(is_read));
-    let has_changed = |position: &usize| {
-        let pair = plain.get(*position).zip(run.answers.get(*position));
-        pair.is_some_and(|(plain, answer)| !changes(plain, answer).is_empty())
-    };
-    let mut unwritten = Run::default();
-    if let Some(plan) = plan_of(launcher, settings, 0, "unwritten")
-        && reads.iter().any(has_changed)
-    {
-        let calls = Vec::from_iter(reads.iter().map(|position| calls[*position].clone()));
-        // Without these answers, the change only leaves a doubt.
-        let _ = unwritten.send_all(plan, &settings.rules, &calls, &BTreeSet::new()).await;
-    }
-    reads.into_iter().zip(unwritten.answers).collect()
 }
 
 /// All instances reset a counter in a header at the same checkpoint, so headers do not count.
@@ -304,17 +347,15 @@ impl Run {
         !later.contains(&0) && (has_grown || path.extension().is_some_and(|name| name == "log"))
     }
 
-    /// Sends the calls, with a checkpoint before each of the positions `restarts`.
     async fn send_all(
         &mut self,
-        plan: ProgramPlan,
-        rules: &CallRules,
-        calls: &[Call],
+        mut program: ReplayProgram,
+        Check { launcher, calls, .. }: Check<'_>,
+        Settings { rules, .. }: &Settings,
         restarts: &BTreeSet<usize>,
     ) -> Result<(), InstanceProblem> {
-        self.home.clone_from(&plan.home);
-        let mut program = ReplayProgram::new(plan)?;
-        let mut client = ServiceInstance::new(program.restart().await?, rules.clone());
+        let address = launcher.starts.watch(&self.home, program.restart()).await?;
+        let mut client = ServiceInstance::new(address, rules.clone());
         for (at, call) in calls.iter().enumerate() {
             pause_before(calls, at).await;
             if let Some(process) = program.process() {
@@ -329,7 +370,8 @@ impl Run {
                 program.checkpoint_with_dump(call.index.next(), call.time).await?;
                 self.files = program.pack_and_unpack()?;
                 self.kept = program.kept_folder().unwrap_or_default();
-                client = ServiceInstance::new(program.restart().await?, rules.clone());
+                let address = launcher.starts.watch(&self.home, program.restart()).await?;
+                client = ServiceInstance::new(address, rules.clone());
             }
         }
         if let Some(process) = program.process() {

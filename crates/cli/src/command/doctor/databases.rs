@@ -3,10 +3,29 @@
 use super::{instances::Service, settings::Settings};
 use quorate_config::init::ProgramSpec;
 use quorate_host::program::{DumpRules, DumpScript, FURTHER_FOLDER};
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// A file that only this database has, and its script.
 const MARKS: [(&str, &str); 2] = [("global/pg_control", "postgres"), ("ibdata1", "mariadb")];
+
+/// Returns such files in the folder of an instance that has stopped.
+pub(super) fn find_marks(home: &Path) -> Vec<PathBuf> {
+    let (mut folders, mut marks) = (vec![PathBuf::from("work")], Vec::new());
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(home.join(&folder)).into_iter().flatten().flatten() {
+            let path = folder.join(entry.file_name());
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                folders.push(path);
+            } else if MARKS.iter().any(|(mark, _script)| path.ends_with(mark)) {
+                marks.push(path);
+            }
+        }
+    }
+    marks
+}
 
 /// Adds a script for each image that has such a file and no script. Returns whether it has.
 pub(super) fn add_scripts<'a>(

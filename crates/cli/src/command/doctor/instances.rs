@@ -3,11 +3,12 @@
 use super::{
     cause::INSTANCE_NAMES,
     compare::CallResult,
+    progress::{self, Starts},
     replay::Recording,
-    settings::{Observations, Settings},
+    settings::{Observations, START_WAIT, Settings},
 };
 use crate::{
-    Failure,
+    Console, Failure,
     arguments::parse_instance_url,
     files::{create_temp_folder, remove_folder},
 };
@@ -31,9 +32,13 @@ use quorate_types::{Call, Digest, UnixMillis};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
+    io,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 use tokio::{
@@ -46,6 +51,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The delay before the second instance starts. Clocks with a resolution of seconds then differ.
 const SECOND_INSTANCE_DELAY: Duration = Duration::from_millis(1100);
+
+/// How long a program may take for its first start, as long as it prints something.
+const LONG_START_WAIT: Duration = Duration::from_secs(15 * 60);
 
 /// The size limit of a response body. No gateway allows more.
 pub(super) const BODY_BYTES_MAX: usize = 32 << 20;
@@ -124,6 +132,8 @@ pub(super) struct Launcher {
     created: Instant,
     /// The values that all replicas give to the programs that they start.
     agreed: AgreedValues,
+    pub(super) starts: Starts,
+    stores: AtomicU32,
 }
 
 impl Launcher {
@@ -133,7 +143,8 @@ impl Launcher {
         let (keys, start_ms) =
             (dir.join("keys"), recording.map_or(wall_clock().0, |it| it.recorded_at));
         let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
-        let launcher = Self { dir, created: Instant::now(), agreed };
+        let (starts, stores) = Default::default();
+        let launcher = Self { dir, created: Instant::now(), agreed, starts, stores };
         fs::create_dir(&keys).map_err(|error| Failure::file(&keys, &error))?;
         if let Some(Recording { secret, hash_seed, .. }) = recording {
             let invalid = || Failure::usage("replay-malformed", "the secret is not 64 hex digits");
@@ -173,6 +184,45 @@ impl Launcher {
         })
     }
 
+    /// Starts instance 0. A program that is still at work when its time is over gets more.
+    ///
+    /// The longer time is not the usual one, because a program that never rests uses all of it.
+    pub(super) async fn first_instance(
+        &self,
+        settings: &mut Settings,
+        console: &Console,
+    ) -> Result<Instance, Failure> {
+        let began = Instant::now();
+        let failure = match self.instance(settings, 0).await {
+            Ok(instance) => return Ok(instance),
+            Err(failure) => failure,
+        };
+        let printed = progress::last_output(&self.dir.join(INSTANCE_NAMES[0]));
+        let silence = printed.and_then(|(time, _line)| time.elapsed().ok());
+        let wait = settings.start_wait();
+        if settings.given_start_timeout.is_some()
+            || !(wait..LONG_START_WAIT).contains(&began.elapsed())
+            || silence.is_none_or(|silence| silence > START_WAIT / 2)
+        {
+            return Err(failure);
+        }
+        progress::say(console, "starting the program again, with 15 min; --start-time saves this");
+        let patient = Settings { given_start_timeout: Some(LONG_START_WAIT), ..settings.clone() };
+        let instance = self.instance(&patient, 0).await?;
+        settings.fit_start(instance.start_time());
+        Ok(instance)
+    }
+
+    /// Returns a new folder for an instance that needs its own store. All stores share their
+    /// unpacked images.
+    pub(super) fn store_folder(&self) -> io::Result<TempFolder> {
+        let number = self.stores.fetch_add(1, Ordering::Relaxed);
+        let folder = TempFolder(self.dir.join(format!("run-{number}")));
+        let [shared, own] = [&self.dir, &folder.0].map(|it| it.join("versions"));
+        fs::create_dir_all(shared.join("roots")).and(fs::create_dir_all(&own))?;
+        symlink(shared.join("roots"), own.join("roots")).map(|()| folder)
+    }
+
     /// Starts instance 0 or 1 if necessary, and waits until it listens.
     pub(super) async fn instance(
         &self,
@@ -200,10 +250,11 @@ impl Launcher {
                 let mut plan = self.plan(spec, number, settings);
                 plan.start_timeout += delay;
                 output = Some(plan.home.join("output.log"));
+                let home = plan.home.clone();
                 let program = managed.insert(ManagedProgram::new(plan));
                 let started = match delay.is_zero() {
-                    true => program.restart().await,
-                    false => program.restart_slowly(usual, delay).await,
+                    true => self.starts.watch(&home, program.restart()).await,
+                    false => self.starts.watch(&home, program.restart_slowly(usual, delay)).await,
                 };
                 (started.map_err(|error| Failure::failed(error.code(), error))?, None)
             }
@@ -337,7 +388,25 @@ impl Drop for Launcher {
     }
 }
 
+/// A folder that is removed when this is dropped.
+pub(super) struct TempFolder(pub(super) PathBuf);
+
+impl Drop for TempFolder {
+    fn drop(&mut self) {
+        remove_folder(&self.0);
+    }
+}
+
 impl Instance {
+    pub(super) fn start_time(&self) -> Duration {
+        self.managed.as_ref().map(ManagedProgram::start_time).unwrap_or_default()
+    }
+
+    /// Returns its folder, if it runs as under a replica.
+    pub(super) fn home(&self) -> Option<PathBuf> {
+        self.managed.as_ref().and(self.output.as_ref())?.parent().map(Path::to_owned)
+    }
+
     pub(super) fn runtimes(&self) -> BTreeSet<Mechanism> {
         self.managed.iter().flat_map(ManagedProgram::runtimes).collect()
     }
@@ -400,6 +469,15 @@ impl Instance {
 
     /// Sends the calls one by one. A request without a response is not repeated.
     pub(super) async fn send_all(&mut self, calls: &[Call]) -> Vec<CallResult> {
+        self.send_each(calls, |_position, _result| {}).await
+    }
+
+    /// Like [`Self::send_all`], and shows each result at once.
+    pub(super) async fn send_each(
+        &mut self,
+        calls: &[Call],
+        mut show: impl FnMut(usize, &CallResult),
+    ) -> Vec<CallResult> {
         let mut results = Vec::with_capacity(calls.len());
         for (at, call) in calls.iter().enumerate() {
             super::checkpoint::pause_before(calls, at).await;
@@ -408,6 +486,7 @@ impl Instance {
                 Some(Err(reason)) if is_repeat => Err(String::clone(reason)),
                 _ => self.send(call).await,
             });
+            show(at, &results[at]);
         }
         results
     }

@@ -5,7 +5,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::Method;
 use quorate_host::program::Mechanism;
-use quorate_proof::{ChainRules, Coverage, passing::FieldRules};
+use quorate_proof::{ChainRules, Coverage, PublicUrl, passing::FieldRules, public_url::FORWARDED};
 use quorate_types::{Call, Digest, Index, Request, Salt, UnixMillis};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Deserializer, Value};
@@ -23,7 +23,7 @@ const REQUESTS_MAX: usize = 100_000;
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// One line of a replay file.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Line {
     #[serde(default = "default_method")]
@@ -40,6 +40,9 @@ pub(super) struct Line {
     pub(super) body_base64: Option<String>,
     /// The agreed time at which the request was recorded.
     pub(super) time: Option<u64>,
+    /// The status of its response then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) status: Option<u16>,
 }
 
 impl Line {
@@ -99,6 +102,7 @@ pub(super) const UNNAMED_EDITION: u8 = 4;
 pub(super) struct Replay {
     pub(super) requests: Vec<Arc<Request>>,
     times: Vec<Option<u64>>,
+    pub(super) statuses: Vec<Option<u16>>,
     pub(super) recording: Option<Recording>,
 }
 
@@ -214,6 +218,7 @@ fn parse(text: &str, coverage: &Coverage) -> Result<Replay, String> {
             return Err(format!("line {number}: body_base64 must be base64, and the only body"));
         }
         replay.times.push(line.time);
+        replay.statuses.push(line.status);
         replay.requests.push(request(line, coverage).into());
     }
     Ok(replay)
@@ -240,6 +245,8 @@ pub(super) fn request(line: Line, coverage: &Coverage) -> Request {
     let mut fields: Vec<_> =
         coverage.request_fields().filter_map(|name| headers.remove_entry(name)).collect();
     let rules = FieldRules { chain: ChainRules::NEWEST, coverage };
+    let forwarded = headers.remove_entry(FORWARDED);
+    fields.extend(forwarded.filter(|(_name, value)| PublicUrl::of_forwarded(value).is_some()));
     fields.extend(headers.into_iter().filter(|it| rules.is_further(&it.0)));
     Request {
         method: line.method,

@@ -4,9 +4,10 @@ use super::{
     cause::Cause,
     compare::{CallResult, Difference, Location, compare},
     durations,
+    settings::Settings,
 };
 use quorate_config::init::ProgramSpec;
-use quorate_host::{BodyRule, BodyRules, CallRules};
+use quorate_host::{BodyRule, BodyRules, CallRules, program::Mechanism};
 use quorate_types::Request;
 use serde_json::{Value, json};
 use std::{
@@ -53,6 +54,8 @@ pub(super) struct Report {
     canonical_json: bool,
     volatile_headers: BTreeSet<String>,
     body_rules: Vec<BodyRule>,
+    /// Whether the instances had equal clocks and randomness.
+    is_traced: bool,
 }
 
 impl Report {
@@ -142,6 +145,24 @@ impl Report {
         self
     }
 
+    /// Suits the advice to these settings.
+    pub(super) fn under(self, settings: &Settings) -> Self {
+        let is_traced = settings.spec().is_some_and(|spec| spec.rules().has(Mechanism::Trace));
+        Self { is_traced, ..self }
+    }
+
+    /// Names the first finding that a later report lacks, or else the first of all.
+    pub(super) fn first_beyond(&self, later: &Self) -> Option<String> {
+        let is_gone = |it: &&Finding| {
+            !later
+                .findings
+                .iter()
+                .any(|left| left.first == it.first && left.location == it.location)
+        };
+        let finding = self.findings.iter().find(is_gone).or(self.findings.first())?;
+        Some(format!("{}: {}", finding.request, finding.location))
+    }
+
     pub(super) fn is_clean(&self) -> bool {
         self.differing == 0
     }
@@ -222,7 +243,7 @@ impl Report {
                 out,
                 "{request}: {location} differs (request {first}{more})\n  \
                  instance 0: {a}\n  instance 1: {b}\n  -> {}",
-                finding.cause.advice()
+                finding.cause.advice(self.is_traced)
             );
         }
         if let Some(configuration) = self.configuration() {
@@ -256,7 +277,7 @@ impl Report {
                 "place": place,
                 "cause": finding.cause,
                 "values": finding.values,
-                "cure": finding.cause.advice(),
+                "cure": finding.cause.advice(self.is_traced),
             })
         });
         json!({

@@ -1,19 +1,16 @@
-//! Compares instances, and adds settings until all responses are equal or none helps.
+//! Adds settings until all responses are equal or none helps. A further setting repeats only the
+//! checks up to the one that has failed.
 
 use super::{
-    checkpoint,
-    compare::CallResult,
-    instances::{Launcher, Service},
-    replay::Replay,
-    report::Report,
-    settings::{Observations, Settings},
-    timing::TimingCheck,
+    conclusion,
+    guess::Guess,
+    instances::Service,
+    progress::say,
+    settings::Settings,
+    stages::{Attempt, Stage, Stages},
+    start_secret,
 };
-use crate::{Console, Failure};
-use quorate_host::{program::Mechanism, route};
-use quorate_replica::{instance::is_read_only, reads::is_eligible};
-use quorate_types::Call;
-use std::{collections::BTreeSet, time::Duration};
+use crate::Failure;
 
 /// How often the check is repeated with further settings.
 const ATTEMPTS_MAX: usize = 10;
@@ -21,307 +18,187 @@ const ATTEMPTS_MAX: usize = 10;
 /// How often a guess that removed all findings has to do so again.
 const CONFIRMATIONS: usize = 2;
 
-/// The interval that the command gets if the program survives checkpoints. It also bounds the
-/// replay after a request that crashes the program.
-const CHECKPOINT_ENTRIES: u64 = 10_000;
-
-/// About how often the checks after the first comparison start the program.
-const FURTHER_STARTS: u32 = 10;
-
-const SLOW_RESTARTS: &str = "warning: the program finishes writes after its responses, so restarts \
-    are slow: a replay must repeat the clients' pauses; let it finish each write before it \
-    responds";
-
-/// A setting that no finding calls for. It stays only if it helps.
-#[derive(Clone, Copy)]
-enum Guess {
-    /// Some programs listen before they are ready.
-    StartWait,
-    /// Some programs go on working after a response.
-    Settle,
-    /// Some programs expire values, or save them, from a timer.
-    Timers,
-    /// Generators may mix addresses into their seeds. This eases exploits, so it comes last.
-    FixedAddresses,
+/// What is known so far. It outlives a search that a signal ends.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The attempt with the user's settings, and then each better one.
+    pub(super) attempts: Vec<Attempt>,
+    /// The options that did not help.
+    pub(super) useless: Vec<String>,
+    /// Whether the first attempt's findings have been printed.
+    pub(super) has_printed: bool,
 }
 
-/// What the checks found under one choice of settings.
-pub(super) struct Attempt {
-    /// Those settings, with the ports and the times that the program turned out to need.
-    pub(super) settings: Settings,
-    pub(super) report: Report,
-    /// Whether the answers survive checkpoints, if that was tested.
-    pub(super) checkpoints: checkpoint::Verdict,
-    pub(super) seen: Observations,
-    /// Why equal responses to these requests show little.
-    pub(super) untested: Option<String>,
-    /// What else the user should know.
-    pub(super) notes: Vec<String>,
-    /// Whether those ports and times may remove findings.
-    has_changed: bool,
-    /// Whether it got as far as the pause and the slow start.
-    has_paused: bool,
-}
-
-impl Attempt {
-    /// Whether it has got further than another attempt, or has fewer findings at the same check.
-    fn is_better_than(&self, other: &Self) -> bool {
-        let has_got_further = self.has_paused && !other.has_paused;
-        let has_fewer = self.has_paused == other.has_paused && self.report.has_fewer(&other.report);
-        self.report.is_clean() || has_got_further || has_fewer
-    }
-
-    fn loses_data(&self) -> bool {
-        matches!(&self.checkpoints, Some(Err(problem)) if problem.code == "answers-differ")
-    }
-
-    /// Returns a warning if the program has several workers, and may keep state in their memory.
-    pub(super) fn workers_warning(&self) -> Option<String> {
-        let workers = self.seen.workers;
-        let may_keep_state = self.loses_data() || !self.report.is_clean();
-        if workers < 2 || !may_keep_state {
-            return None;
-        }
-        Some(format!(
-            "the program has several worker processes, and seems to keep state in memory; each \
-             instance picks its own worker, so writes would get lost; run one worker instead \
-             of {workers}, or keep that state in files"
-        ))
+impl Found {
+    pub(super) fn first_and_last(&self) -> Option<(&Attempt, &Attempt)> {
+        self.attempts.first().zip(self.attempts.last())
     }
 }
 
-pub(super) struct Search<'a> {
-    pub(super) replay: &'a Replay,
-    /// The length of the pause and of the delayed start.
-    pub(super) pause: Duration,
-    pub(super) console: &'a Console,
-}
+pub(super) struct Search<'a>(pub(super) Stages<'a>);
 
 impl Search<'_> {
-    /// Returns the first attempt, and the best later one.
-    pub(super) async fn run(
-        &self,
-        settings: Settings,
-    ) -> Result<(Attempt, Option<Attempt>), Failure> {
-        let first = self.attempt(settings).await?;
-        let mut best = None;
-        let mut guesses =
-            vec![Guess::StartWait, Guess::Settle, Guess::Timers, Guess::FixedAddresses];
+    pub(super) async fn run(&self, settings: Settings, found: &mut Found) -> Result<(), Failure> {
+        let (stages, console) = (&self.0, self.0.console);
+        found.attempts.push(stages.compare(settings, true).await?);
+        let first = &mut found.attempts[0];
+        stages.time(first).await?;
+        if !first.report.is_clean() && !console.is_json() {
+            console.line(first.report.text().trim_end());
+            found.has_printed = true;
+        }
+        if let Err(failure) = self.amend(found).await {
+            console.warning(&failure.code, &format!("with further settings, {}", failure.message));
+        }
+        let Some(last) = found.attempts.last_mut() else { return Ok(()) };
+        stages.time(last).await?;
+        stages.restart(last).await?;
+        let saved = self.save_with_timers(last).await;
+        found.attempts.extend(saved);
+        let Some(last) = found.attempts.last_mut() else { return Ok(()) };
+        start_secret::check(stages, last).await;
+        conclusion::draw(stages, last);
+        Ok(())
+    }
+
+    async fn amend(&self, found: &mut Found) -> Result<(), Failure> {
+        let mut untried = Guess::ALL.to_vec();
+        let mut failed = Vec::new();
         for _ in 0..ATTEMPTS_MAX {
-            let last = best.as_ref().unwrap_or(&first);
-            let Some((settings, guess)) = last.next_settings(&mut guesses) else { break };
-            self.progress(&format!("trying {}", settings.options().unwrap_or_default()));
-            match self.attempt(settings).await {
-                Ok(next) if guess.is_some() && !next.is_better_than(last) => {}
-                Ok(next) if guess.is_some() && self.was_luck(&next, last).await? => {}
-                Ok(next) => best = Some(next),
-                Err(failure) => {
-                    self.console.warning(
-                        &failure.code,
-                        &format!("with further settings, {}", failure.message),
-                    );
-                    break;
+            let Some(last) = found.attempts.last().filter(|last| !last.report.is_clean()) else {
+                break;
+            };
+            let next = if let Some(settings) = called_for(last) {
+                Some(self.try_settings(last, settings, &[]).await?)
+            } else if let Some((guess, settings)) = next_guess(last, &mut untried) {
+                let options = settings.options_beyond(&last.settings);
+                let next = self.try_settings(last, settings, &[guess]).await?;
+                let next = self.if_it_helps(next, last).await?;
+                if next.is_none() {
+                    failed.push(guess);
+                    found.useless.push(options);
                 }
+                next
+            } else if failed.len() > 1 {
+                self.try_together(last, std::mem::take(&mut failed)).await?
+            } else {
+                break;
+            };
+            if let Some(next) = next {
+                found.attempts.push(next);
+                let at = found.attempts.len() - 1;
+                self.0.time(&mut found.attempts[at]).await?;
             }
         }
-        let saved = self.save_with_timers(best.as_ref().unwrap_or(&first)).await;
-        Ok((first, saved.or(best)))
+        Ok(())
     }
 
-    /// Returns an attempt with `timers`, if only they keep a checkpoint from losing data.
-    async fn save_with_timers(&self, last: &Attempt) -> Option<Attempt> {
-        let mut settings = last.settings.clone();
-        if !last.loses_data() || !settings.add_mechanisms(&[Mechanism::Timers].into()) {
-            return None;
+    /// Repeats the checks that `last` has got through, and the one that it has failed.
+    async fn try_settings(
+        &self,
+        last: &Attempt,
+        settings: Settings,
+        guesses: &[Guess],
+    ) -> Result<Attempt, Failure> {
+        let options = settings.options_beyond(&last.settings);
+        let words = if options.is_empty() { "the measured ports and times" } else { &options };
+        say(self.0.console, format!("trying {words}"));
+        let mut next = self.0.compare(settings, false).await?;
+        if last.stage == Stage::Timed {
+            self.0.time(&mut next).await?;
         }
-        self.progress(&format!("trying {}", settings.options().unwrap_or_default()));
-        let is_safe = |attempt: &Attempt| matches!(attempt.checkpoints, Some(Ok(())));
-        // Most such programs keep their state in memory, which a short attempt shows.
-        let short = Search { pause: Duration::ZERO, ..*self };
-        let attempt = short.attempt(settings.clone()).await.ok().filter(is_safe)?;
-        if self.pause.is_zero() {
-            return Some(attempt);
+        let result = next.report.failure_reason().unwrap_or("all responses are equal".to_owned());
+        say(self.0.console, format!("with that, {result}"));
+        next.reasons.clone_from(&last.reasons);
+        if !options.is_empty() {
+            let cause = last.report.first_beyond(&next.report).unwrap_or("a checkpoint".to_owned());
+            let prices = String::from_iter(guesses.iter().map(|it| format!("; {}", it.price())));
+            next.reasons.push(format!("added {options} for {cause}{prices}"));
         }
-        self.attempt(settings).await.ok().filter(is_safe)
+        Ok(next)
     }
 
-    /// Whether an attempt without findings may only have won a race in the check that `failed`.
-    async fn was_luck(&self, attempt: &Attempt, failed: &Attempt) -> Result<bool, Failure> {
-        let pause = if failed.has_paused { self.pause } else { Duration::ZERO };
-        let again = Search { pause, ..*self };
+    /// Keeps a guess that has fewer findings at the same check.
+    async fn if_it_helps(&self, next: Attempt, last: &Attempt) -> Result<Option<Attempt>, Failure> {
+        let has_fewer = next.stage == last.stage && next.report.has_fewer(&last.report);
+        Ok((has_fewer && !self.was_luck(&next).await?).then_some(next))
+    }
+
+    /// Whether an attempt without findings may only have won a race. The later checks would blame
+    /// that on a pause or a checkpoint.
+    async fn was_luck(&self, attempt: &Attempt) -> Result<bool, Failure> {
         for _ in (0..CONFIRMATIONS).filter(|_| attempt.report.is_clean()) {
-            if !again.attempt(attempt.settings.clone()).await?.report.is_clean() {
-                self.console.warning(
-                    "answers-differ",
-                    "only some runs differ, so threads or processes race",
-                );
+            let agrees = match attempt.stage {
+                Stage::Compared => self.0.compare_again(attempt).await?,
+                _ => self.0.time_again(attempt).await?.is_clean(),
+            };
+            if !agrees {
+                let reason = "only some runs differ, so threads or processes race";
+                self.0.console.warning("answers-differ", reason);
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    fn progress(&self, text: &str) {
-        if !self.console.is_json() {
-            self.console.note(text);
-        }
-    }
-
-    async fn attempt(&self, mut settings: Settings) -> Result<Attempt, Failure> {
-        let (replay, launcher) = (self.replay, Launcher::new(self.replay.recording.as_ref())?);
-        let calls = replay.calls(launcher.start_time());
-        self.progress("checking two instances, one after the other");
-        let mut first = launcher.instance(&settings, 0).await?;
-        let expected = first.send_all(&calls).await;
-        if let Err(failure) = first.check_plain().await {
-            first.stop().await;
-            return Err(failure);
-        }
-        let mut second = launcher.instance(&settings, 1).await?;
-        let results = second.send_all(&calls).await;
-        let ports = [first.port, second.port];
-        let (seen, seen_second) = (first.stop().await, second.stop().await);
-        let has_changed = settings.fit(&seen) | settings.fit(&seen_second);
-        let report_on = |results: &[CallResult]| {
-            Report::new(&replay.requests, &replay.schedule(), [&expected, results], ports)
-        };
-        let (mut report, mut checkpoints, mut notes) = (report_on(&results), None, Vec::new());
-        let mut has_paused = false;
-        if let Some(spec) = settings.spec() {
-            if report.is_clean() && !spec.read_routes.is_empty() {
-                report = report_on(&without_reads(&launcher, &settings, &calls, &expected).await?)
-                    .blaming_reads();
-            }
-            let (timing, seconds) =
-                (TimingCheck::new(replay, &calls, self.pause), self.pause.as_secs());
-            if report.is_clean() && seconds > 0 {
-                has_paused = true;
-                let minutes = (2 * self.pause + FURTHER_STARTS * seen.start).as_secs().div_ceil(60);
-                self.progress(&format!(
-                    "checking a slow start and a pause of {seconds} s; about {minutes} min are left"
-                ));
-                report =
-                    timing.run(&launcher, &settings, seen.start.min(seen_second.start)).await?;
-            }
-            if report.is_clean() {
-                self.progress("checking replays and checkpoints");
-                if checkpoint::is_meaningful(&calls)
-                    && !timing.avoid_pacing(&launcher, &mut settings, &expected).await?
-                {
-                    notes.push(SLOW_RESTARTS.to_owned());
-                }
-                checkpoints =
-                    checkpoint::check(&launcher, &mut settings, &calls, &expected, &mut notes)
-                        .await;
-                notes.extend(unchecked_timers(&settings, seconds));
+    /// Tries the guesses that did not help alone, and then leaves out each that is not needed.
+    async fn try_together(
+        &self,
+        last: &Attempt,
+        mut guesses: Vec<Guess>,
+    ) -> Result<Option<Attempt>, Failure> {
+        let Some(mut best) = self.try_for_all(last, &guesses).await? else { return Ok(None) };
+        for guess in guesses.clone().into_iter().rev() {
+            let rest = Vec::from_iter(guesses.iter().copied().filter(|it| *it != guess));
+            if rest.len() > 1
+                && let Some(smaller) = self.try_for_all(last, &rest).await?
+            {
+                (best, guesses) = (smaller, rest);
             }
         }
-        notes.extend(settings.drop_version_headers(&expected));
-        notes.extend(super::file_routes::notes(&settings, &calls, &expected));
-        notes.extend(header_notes(&expected));
-        let untested = untested(&calls, &expected);
-        match checkpoints {
-            Some(Err(_)) => propose_checkpoints(&mut settings, false),
-            Some(Ok(())) if untested.is_none() => propose_checkpoints(&mut settings, true),
-            _ => {}
-        }
-        Ok(Attempt {
-            settings,
-            report,
-            checkpoints,
-            seen,
-            untested,
-            notes,
-            has_changed,
-            has_paused,
-        })
+        Ok(Some(best))
     }
-}
 
-fn header_notes(results: &[CallResult]) -> std::collections::BTreeSet<String> {
-    let warnings = results.iter().flatten().flat_map(quorate_host::header_warnings);
-    warnings.map(|text| format!("warning: {text} (header-not-ascii)")).collect()
-}
-
-fn unchecked_timers(settings: &Settings, seconds: u64) -> Option<String> {
-    if settings.spec()?.rules().has(Mechanism::Timers) {
-        return None;
+    /// Returns an attempt with these guesses, if they remove all findings.
+    async fn try_for_all(
+        &self,
+        last: &Attempt,
+        guesses: &[Guess],
+    ) -> Result<Option<Attempt>, Failure> {
+        let mut settings = last.settings.clone();
+        guesses.iter().for_each(|guess| _ = guess.apply(&mut settings, &last.seen));
+        let next = self.try_settings(last, settings, guesses).await?;
+        if next.report.is_clean() { self.if_it_helps(next, last).await } else { Ok(None) }
     }
-    let longer = if seconds > 0 { format!(" of more than {seconds} s") } else { String::new() };
-    Some(format!("timers{longer} were not checked; see --pause"))
-}
 
-/// Switches checkpoints on or off. An interval that the user chose stays, if they are safe.
-fn propose_checkpoints(settings: &mut Settings, are_safe: bool) {
-    if let Service::Managed(spec) = &mut settings.service {
-        let interval = spec.checkpoint_entries.unwrap_or(CHECKPOINT_ENTRIES);
-        spec.checkpoint_entries = are_safe.then_some(interval);
-        if !are_safe {
-            spec.dump_entries = None;
-        }
-    }
-}
-
-/// Equal errors count as equal responses, so this says whether all requests or all writes failed.
-fn untested(calls: &[Call], results: &[CallResult]) -> Option<String> {
-    let has_writes = calls.iter().any(|it| !is_read_only(&it.request));
-    let mut statuses = BTreeSet::new();
-    for (call, result) in calls.iter().zip(results) {
-        if !has_writes || !is_read_only(&call.request) {
-            statuses.extend(result.as_ref().ok().map(|it| it.status));
-        }
-    }
-    statuses.first().filter(|lowest| **lowest >= 400)?;
-    let kind = if has_writes { "write" } else { "request" };
-    let statuses = Vec::from_iter(statuses.iter().map(u16::to_string)).join(" or ");
-    Some(format!("every {kind} failed with {statuses}, so the check covers only errors"))
-}
-
-/// Returns the results of an instance that gets no request to a read route.
-async fn without_reads(
-    launcher: &Launcher,
-    settings: &Settings,
-    calls: &[Call],
-    expected: &[CallResult],
-) -> Result<Vec<CallResult>, Failure> {
-    let (mut instance, mut results) = (launcher.instance(settings, 1).await?, expected.to_vec());
-    for (call, result) in calls.iter().zip(&mut results) {
-        let has_route = settings
-            .spec()
-            .is_some_and(|it| route::is_read_path(&it.read_routes, &call.request.path));
-        if !(has_route && is_eligible(&call.request)) {
-            *result = instance.send(call).await;
-        }
-    }
-    instance.stop().await;
-    Ok(results)
-}
-
-impl Attempt {
-    /// Returns the settings to try next, if any may remove findings. A guess is made only once.
-    fn next_settings(&self, guesses: &mut Vec<Guess>) -> Option<(Settings, Option<Guess>)> {
-        let (mut next, report) = (self.settings.clone(), &self.report);
-        let (Service::Managed(spec), false) = (&mut next.service, report.is_clean()) else {
+    /// Returns an attempt with `timers`, if only they keep a checkpoint from losing data.
+    async fn save_with_timers(&self, last: &Attempt) -> Option<Attempt> {
+        let mut settings = last.settings.clone();
+        if !last.loses_data() || !Guess::Timers.apply(&mut settings, &last.seen) {
             return None;
-        };
-        let is_amended = report.amend(spec, &mut next.rules);
-        let has_runtime = report.has_unexplained() && next.add_mechanisms(&self.seen.runtimes);
-        if self.has_changed || is_amended || has_runtime {
-            return Some((next, None));
         }
-        let made = guesses.iter().position(|guess| match guess {
-            Guess::StartWait => report.may_be_early() && next.add_start_wait(&self.seen),
-            Guess::Settle => {
-                report.may_race_with_requests() && next.add_mechanisms(&[Mechanism::Settle].into())
-            }
-            Guess::Timers => {
-                report.may_depend_on_timers() && next.add_mechanisms(&[Mechanism::Timers].into())
-            }
-            Guess::FixedAddresses => {
-                report.may_depend_on_addresses()
-                    && next.add_mechanisms(&[Mechanism::FixedAddresses].into())
-            }
-        })?;
-        Some((next, Some(guesses.remove(made))))
+        // Most such programs keep their state in memory, which shows without the pause.
+        let mut next = self.try_settings(last, settings, &[Guess::Timers]).await.ok()?;
+        self.0.restart(&mut next).await.ok()?;
+        next.checkpoints.clone()?.ok()?;
+        let is_timed = self.0.pause.is_zero() || self.0.time_again(&next).await.ok()?.is_clean();
+        is_timed.then_some(next)
     }
+}
+
+/// Returns the settings that an attempt's findings and measurements call for, if any are new.
+fn called_for(last: &Attempt) -> Option<Settings> {
+    let mut next = last.settings.clone();
+    let Service::Managed(spec) = &mut next.service else { return None };
+    let is_amended = last.report.amend(spec, &mut next.rules);
+    let has_runtime = last.report.has_unexplained() && next.add_mechanisms(&last.seen.runtimes);
+    (last.has_changed || is_amended || has_runtime).then_some(next)
+}
+
+/// Takes the first guess that may help.
+fn next_guess(last: &Attempt, untried: &mut Vec<Guess>) -> Option<(Guess, Settings)> {
+    let mut next = last.settings.clone();
+    let is_made = |it: &Guess| it.may_help(&last.report) && it.apply(&mut next, &last.seen);
+    let position = untried.iter().position(is_made)?;
+    Some((untried.remove(position), next))
 }

@@ -18,7 +18,7 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 const SLOWDOWN: u32 = 6;
 
 /// How long the doctor waits for a program if the user has named no timeouts.
-const START_WAIT: Duration = Duration::from_secs(120);
+pub(super) const START_WAIT: Duration = Duration::from_secs(120);
 pub(super) const CALL_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
@@ -56,6 +56,24 @@ impl Settings {
         let options = command_line::options(self.spec()?, &self.rules);
         let files = self.named_files.as_deref().unwrap_or_default();
         Some(format!("{files} {options}").trim().to_owned())
+    }
+
+    /// Returns the options that earlier settings lack.
+    pub(super) fn options_beyond(&self, earlier: &Self) -> String {
+        let [all, earlier] =
+            [self, earlier].map(|it| format!(" {}", it.options().unwrap_or_default()));
+        let is_new = |option: &&str| !earlier.split(" --").any(|known| known == *option);
+        let new = all.split(" --").skip(1).filter(is_new).map(|option| format!("--{option}"));
+        Vec::from_iter(new).join(" ")
+    }
+
+    /// Leaves four instances on a busy machine time for a start that took so long here.
+    pub(super) fn fit_start(&mut self, start: Duration) {
+        let is_short =
+            self.given_start_timeout.is_none() && start * SLOWDOWN > self.start_timeout();
+        if let (Service::Managed(spec), true) = (&mut self.service, is_short) {
+            spec.start_timeout_ms = Some(round_up_ms(start * SLOWDOWN, 60));
+        }
     }
 
     /// Returns how long a replica would wait for the start.
@@ -101,7 +119,7 @@ impl Settings {
     /// Adopts the ports, volumes and times that the program needs. Returns whether that may change
     /// a response.
     pub(super) fn fit(&mut self, seen: &Observations) -> bool {
-        let start_timeout = self.start_timeout();
+        self.fit_start(seen.start);
         let warnings = self.warnings().len();
         let Service::Managed(spec) = &mut self.service else { return false };
         for notice in self.notices.all() {
@@ -121,9 +139,6 @@ impl Settings {
                 (Notice::WritesOutside(folder), Some(image)) => add_volume(image, folder),
                 _ => {}
             }
-        }
-        if self.given_start_timeout.is_none() && seen.start * SLOWDOWN > start_timeout {
-            spec.start_timeout_ms = Some(round_up_ms(seen.start * SLOWDOWN, 60));
         }
         let needed = CALL_WAIT.min(seen.slowest_call * SLOWDOWN);
         let mut was_cut_short = false;

@@ -153,5 +153,5 @@ fn the_doctor_reports_its_progress_and_wants_no_volume_beside_a_database() {
     let command = run.stdout.lines().find(|line| line.contains("quorate dev")).unwrap();
     assert!(command.contains("--with db=") && command.contains("--checkpoint-entries"), "{run:?}");
     assert!(!command.contains("--volume") && !run.stderr.contains("--volume"), "{run:?}");
-    assert!(run.stderr.contains("checking replays and checkpoints"), "{run:?}");
+    assert!(run.stderr.contains("[4/4] checkpoints"), "{run:?}");
 }

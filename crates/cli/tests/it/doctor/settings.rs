@@ -43,6 +43,7 @@ fn work_after_a_response_gets_the_mechanism_settle() {
     }
     let Some(found) = check("", &["/index", "/indexed"].repeat(3), "0") else { return };
     assert!(found["command"].to_string().contains("--agree trace,settle"), "{found}");
+    assert!(found["starts"].as_u64() <= Some(23), "{found}");
 }
 
 #[test]
