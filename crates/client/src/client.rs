@@ -112,7 +112,7 @@ pub struct Client {
     signatures: Arc<KnownSignatures>,
     known: Arc<KnownPolicies>,
     tolerance: Tolerance,
-    patience: Duration,
+    follow_up_time: Duration,
 }
 
 impl Client {
@@ -134,7 +134,7 @@ impl Client {
             has_layer2,
             signatures: Arc::default(),
             tolerance: Tolerance::default(),
-            patience: Duration::ZERO,
+            follow_up_time: Duration::ZERO,
         }
     }
 
@@ -192,8 +192,8 @@ impl Client {
     /// Once an attempt has timed out, the request may be running. Retries it under its key until
     /// this time after its start, for a caller that would otherwise repeat it under another one.
     #[must_use]
-    pub fn following_up_for(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn following_up_for(self, follow_up_time: Duration) -> Self {
+        Self { follow_up_time, ..self }
     }
 
     /// The trusted policy.

@@ -1,4 +1,4 @@
-//! The headers about caching, compression and retries on which replicas, gateways and clients agree.
+//! What replicas, gateways and clients agree on about caching, compression and retries.
 
 /// With the value `gzip`, a client says that it decodes a response before it verifies that. A
 /// compressed response has this name in `Vary`, which the client removes too.

@@ -31,7 +31,7 @@ const POLICY_HELP: &str =
     "The policy to trust [default: $QUORATE_POLICY, or the policy pinned for one of the gateways]";
 
 /// A gateway waits for as long while the instances work.
-const BROWSER_PATIENCE: Duration = Duration::from_secs(300);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -152,7 +152,7 @@ impl Proxy {
             health,
             url,
             upstream::UpstreamOptions {
-                patience: self.max_time.map_or(BROWSER_PATIENCE, |_given| Duration::ZERO),
+                follow_up_time: self.max_time.map_or(BROWSER_TIMEOUT, |_given| Duration::ZERO),
                 max_age_s: self.max_age,
                 wait: self.wait,
                 read: self.read,

@@ -7,7 +7,7 @@ use crate::{
     running::{Dev, free_ports, free_ports_for, gateway, wait_for},
 };
 use quorate_proof::ReceivedResponse;
-use std::{fs, io::Write as _, net::TcpStream, thread};
+use std::{fs, io::Write as _, net::TcpStream, thread, time::Duration};
 
 const BROWSER: &str = "Sec-Fetch-Dest: document\r\nSec-Fetch-Mode: navigate\r\n";
 const FILE_BYTES: usize = 13_000_000;
@@ -90,7 +90,17 @@ fn a_browser_reads_on_a_read_route_and_its_slow_form_is_saved_once() {
     assert!(is_logged("/page") && !is_read(proxy.get("/static/a")));
 
     // That is longer than a gateway's own timeout, and than a client's.
-    let form = proxy.request("POST /12", BROWSER, "");
+    let form = thread::scope(|scope| {
+        let form = scope.spawn(|| proxy.request("POST /12", BROWSER, ""));
+        let reads = [(); 8].map(|()| {
+            thread::sleep(Duration::from_secs(1));
+            scope.spawn(|| browse(&url, "GET", "/static/a").body)
+        });
+        // A busy machine may order some, and those then wait for the form.
+        let bodies = reads.map(|read| read.join().unwrap());
+        assert!(bodies[1..].iter().any(|body| body == "0"), "{bodies:?}");
+        form.join().unwrap()
+    });
     assert_eq!((form.status, &form.body[..]), (200, &b"1"[..]));
     assert_eq!(browse(&url, "GET", "/static/a").body, "1");
 }

@@ -253,9 +253,9 @@ where
                 let is_passing = errors.last().is_some_and(|it| it.1.clone().into().is_passing());
                 failures.extend(errors);
                 let pause = Duration::from_secs(BUSY_PAUSE_S.into());
-                let has_time = start.elapsed() + pause < client.patience;
+                let has_time = start.elapsed() + pause < client.follow_up_time;
                 if is_passing && has_time && may_be_running(&failures) {
-                    deadline = client.patience.min(start.elapsed() + client.options.deadline);
+                    deadline = client.follow_up_time.min(start.elapsed() + client.options.deadline);
                     tokio::time::sleep(pause).await;
                     continue;
                 }

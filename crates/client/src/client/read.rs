@@ -154,7 +154,7 @@ impl Client {
         unanswered: Unanswered<LayeredError>,
     ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
         if !one_key::is_spoiled(&unanswered.failures) {
-            if self.patience.is_zero() || !one_key::may_be_running(&unanswered.failures) {
+            if self.follow_up_time.is_zero() || !one_key::may_be_running(&unanswered.failures) {
                 return Err(unanswered);
             }
             call.fields.push((idempotency::HEADER.to_owned(), unanswered.key));

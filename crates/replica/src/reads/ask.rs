@@ -49,7 +49,7 @@ pub(super) struct Slots {
     /// The newest proposal. Other replicas are seldom past it.
     pub(super) newest: Slot,
     /// The last executed one, while the instance is slow with the next.
-    pub(super) before_slow: Option<Slot>,
+    pub(super) earlier: Option<Slot>,
 }
 
 /// A batch that has been sent.
@@ -199,13 +199,13 @@ impl Asker {
         let reads = self.next_batch(at.now, facts)?;
         // A site that is cut off never gets the newest proposal.
         let usual = if self.is_current { slots.newest } else { facts.log.executed() };
-        let slot = self.before_slow(slots).unwrap_or(usual);
+        let slot = self.earlier(slots).unwrap_or(usual);
         Some(self.send(at, reads, slot, (1, at.now.plus(self.timeout)), out))
     }
 
     /// Returns the slot that avoids a slow one, unless the others are known to be past it.
-    fn before_slow(&self, slots: Slots) -> Option<Slot> {
-        slots.before_slow.filter(|slot| Some(*slot) > self.passed)
+    fn earlier(&self, slots: Slots) -> Option<Slot> {
+        slots.earlier.filter(|slot| Some(*slot) > self.passed)
     }
 
     fn state(
@@ -243,7 +243,7 @@ impl Asker {
                 || !is_possible && is_past && slots.newest > *slot)
         {
             FlightState::Repeat(slots.newest)
-        } else if let Some(earlier) = self.before_slow(slots)
+        } else if let Some(earlier) = self.earlier(slots)
             && earlier < *slot
             && !(is_past || is_starting)
             && *attempts < ATTEMPTS_MAX

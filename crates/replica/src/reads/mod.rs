@@ -183,7 +183,7 @@ impl Reads {
         self.working = known.or(working.map(|slot| (slot, at.now.plus(SLOW_CALL))));
         let slow_at = self.working.map(|(_slot, slow_at)| slow_at);
         let is_slow = slow_at.is_some_and(|slow_at| slow_at <= at.now);
-        let slots = Slots { newest, before_slow: is_slow.then(|| facts.log.executed()) };
+        let slots = Slots { newest, earlier: is_slow.then(|| facts.log.executed()) };
         for kind in 0..self.askers.len() {
             while let Some(batch) =
                 self.askers[kind].poll(at, slots, self.quorum.as_ref()?, facts, out)

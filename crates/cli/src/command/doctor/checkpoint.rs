@@ -37,8 +37,9 @@ const DUMP_FOR_FILES: &str = "a database's files differ between instances, so on
 
 const MAY_CHANGE: &str = "use --checkpoint-entries only if each start may draw that value again";
 
-pub(super) const ENDS_SESSIONS: &str = "its sessions seem to be in memory, so --checkpoint-entries would log \
-    users out; replicas rehearse a checkpoint with a new login, and hold it back if data is lost";
+pub(super) const ENDS_SESSIONS: &str = "its sessions seem to be in memory, so \
+    --checkpoint-entries would log users out; replicas rehearse a checkpoint with a new login, and \
+    hold it back if data is lost";
 
 /// Whether the answers survive checkpoints, or `None` if the requests cannot tell.
 pub(super) type Verdict = Option<Result<(), InstanceProblem>>;

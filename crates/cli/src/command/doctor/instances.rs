@@ -207,8 +207,8 @@ impl Launcher {
             return Err(failure);
         }
         progress::say(console, "starting the program again, with 15 min; --start-time saves this");
-        let patient = Settings { given_start_timeout: Some(LONG_START_WAIT), ..settings.clone() };
-        let instance = self.instance(&patient, 0).await?;
+        let longer = Settings { given_start_timeout: Some(LONG_START_WAIT), ..settings.clone() };
+        let instance = self.instance(&longer, 0).await?;
         settings.fit_start(instance.start_time());
         Ok(instance)
     }

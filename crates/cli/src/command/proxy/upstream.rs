@@ -46,7 +46,7 @@ struct Inner {
     per_mebibyte: Duration,
     url: ServiceUrl,
     health: Arc<GatewayHealth>,
-    patience: Duration,
+    follow_up_time: Duration,
     max_age_s: Option<u64>,
     wait: Wait,
     prefers_aggregate: bool,
@@ -58,7 +58,7 @@ struct Inner {
 /// What the proxy asks of the gateways.
 pub(super) struct UpstreamOptions {
     /// For so long, a browser's request is followed up. A person would send a form again.
-    pub(super) patience: Duration,
+    pub(super) follow_up_time: Duration,
     /// A response whose agreed time is older than this is refused.
     pub(super) max_age_s: Option<u64>,
     pub(super) wait: Wait,
@@ -74,7 +74,7 @@ impl VerifyingUpstream {
         url: ServiceUrl,
         options: UpstreamOptions,
     ) -> Self {
-        let UpstreamOptions { patience, max_age_s, wait, read, prefers_aggregate } = options;
+        let UpstreamOptions { follow_up_time, max_age_s, wait, read, prefers_aggregate } = options;
         let counters = OnceLock::new();
         let promises = Promises::default();
         Self(Arc::new(Inner {
@@ -82,7 +82,7 @@ impl VerifyingUpstream {
             per_mebibyte,
             url,
             health,
-            patience,
+            follow_up_time,
             max_age_s,
             wait,
             promises,
@@ -166,12 +166,12 @@ impl Inner {
         let form = short_proof_form(policy, &request, self.prefers_aggregate);
         let fields = request.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let is_browser = request.signature.is_none() && is_browser_request(fields);
-        let patience = if is_browser { self.patience } else { Duration::ZERO };
+        let follow_up_time = if is_browser { self.follow_up_time } else { Duration::ZERO };
         let call = call(request, &policy.origin().name, self.wait, form);
         let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let extended = (mebibytes > 0 || is_browser).then(|| {
-            let client = self.client.clone().following_up_for(patience);
+            let client = self.client.clone().following_up_for(follow_up_time);
             client.allowing_longer(self.per_mebibyte * mebibytes)
         });
         let client = extended.as_ref().unwrap_or(&self.client);
