@@ -203,6 +203,8 @@ table! {
     knows_notes: Edition(5),
     /// Whether browsers may keep a response with a validator, unless it says otherwise.
     lets_files_be_kept: Edition(5),
+    /// Whether an image loads the library for OpenSSL, whatever its `LD_PRELOAD` says.
+    keeps_libraries: Edition(5),
 }
 
 impl Behaviour {

@@ -47,6 +47,8 @@ pub(crate) struct ImageFolders {
     pub(crate) host_name: Option<String>,
     /// Whether its `work` holds the states of those.
     pub(crate) holds_further: bool,
+    /// Whether `/etc/ld.so.preload` names the library for OpenSSL.
+    pub(crate) keeps_libraries: bool,
 }
 
 impl ImageFolders {

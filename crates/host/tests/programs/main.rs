@@ -104,6 +104,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     containers::a_link_leads_data_into_a_volume_and_a_file_guards_a_single_run
     recorded::an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint
     runtimes::openssl_makes_equal_keys_that_never_repeat_from_edition_4_on
+    runtimes::openssl_agrees_in_an_image_that_overwrites_its_preloads_from_edition_5_on
     clock_file::an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends
     traced::a_long_listing_is_sorted_as_a_whole_from_edition_4_on
     traced::python_sources_get_agreed_times_from_edition_4_on

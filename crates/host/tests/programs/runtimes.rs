@@ -1,6 +1,7 @@
 //! The mechanisms that edit the runtimes of Java and Go, and Python's module under the tracer.
 
 use crate::{
+    image::TestImage,
     site::Site,
     traced::{SOURCES, rules_with, run},
 };
@@ -111,5 +112,26 @@ pub(crate) fn openssl_makes_equal_keys_that_never_repeat_from_edition_4_on() {
     assert_ne!(one[0], one[1]);
     assert_ne!(one, run(&Site::with_common_secret(), &rules, line), "another secret");
     let [one, other] = outputs(&Profile { edition: 3, ..rules });
+    assert_ne!(one, other);
+}
+
+pub(crate) fn openssl_agrees_in_an_image_that_overwrites_its_preloads_from_edition_5_on() {
+    let script = "export LD_PRELOAD= OPENSSL_CONF=/dev/null; openssl rand -hex 16";
+    let Some(mut image) = TestImage::new(script, &[]) else { return };
+    if Command::new("openssl").arg("version").output().is_err() {
+        return skip("it needs the program openssl");
+    }
+    image.shell(
+        r"cp $(which openssl) root/bin
+        cp -L --parents $(ldd root/bin/openssl | grep -o '/[^ ]*\.so[^ ]*') root",
+    );
+    let outputs = |image: &TestImage| [(); 2].map(|()| image.run());
+    for setup in ["true", "touch root/etc/ld.so.preload"] {
+        image.shell(setup);
+        let [one, other] = outputs(&image);
+        assert!(one == other && !one.contains("preload"), "{one} {other}");
+    }
+    image.rules.edition = 4;
+    let [one, other] = outputs(&image);
     assert_ne!(one, other);
 }

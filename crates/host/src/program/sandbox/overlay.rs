@@ -15,6 +15,7 @@ use crate::program::{
     files,
     files::lookup::Lookup as _,
     image_parts::{FURTHER_FOLDER, ImageFolders},
+    preload,
     rules::{
         mechanism::{AGREED_HOME, REAPER_PATH},
         user::Owner,
@@ -46,6 +47,9 @@ const OPTIONS: &std::ffi::CStr = c"lowerdir=/image,upperdir=/private/changes,\
 const REMEDY: &str = "an image needs Linux 5.11 with overlayfs, and a data folder on a local file \
     system that is no overlay itself; the mount failed";
 
+/// glibc's loader reads it, whatever the variables say. It loads no library twice.
+const LOADER_LIST: &str = "/etc/ld.so.preload";
+
 const REAPER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/reaper"));
 
 /// A folder or a file of the machine, and its place in the new root.
@@ -70,6 +74,9 @@ pub(super) fn enter(
             None => add_hosts(&image.hosts).map_err(context("/etc/hosts"))?,
         }
         image.account.into_iter().try_for_each(add_account).map_err(context("/etc/passwd"))?;
+        if image.keeps_libraries && preload::openssl_path(&home).exists() {
+            keep_library().map_err(context(LOADER_LIST))?;
+        }
         let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
         for folder in ["/dev", AGREED_HOME] {
             mount_tmpfs(&in_new_root(folder), c"mode=755")?;
@@ -107,10 +114,25 @@ pub(super) fn enter(
 
 /// Replaces the image's files that name hosts, as a container runtime does. They may be links.
 fn write_names(subnet: &Subnet) -> io::Result<()> {
+    replace_in_etc(of_names(subnet))
+}
+
+/// Some entrypoints overwrite `LD_PRELOAD`, and OpenSSL's values would then differ.
+fn keep_library() -> io::Result<()> {
+    let library = preload::openssl_path(Path::new(AGREED_HOME)).display().to_string();
+    match append_line(LOADER_LIST, &library) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            replace_in_etc([(LOADER_LIST, library + "\n")])
+        }
+        appended => appended,
+    }
+}
+
+fn replace_in_etc(all: impl IntoIterator<Item = (&'static str, String)>) -> io::Result<()> {
     let folder = resolved(Path::new("/etc"))?;
     let time = folder.metadata().map_or(Ok(SystemTime::UNIX_EPOCH), |found| found.modified())?;
     fs::create_dir_all(&folder)?;
-    for (path, text) in of_names(subnet) {
+    for (path, text) in all {
         let path = folder.join(Path::new(path).file_name().unwrap_or_default());
         ignore_not_found(fs::remove_file(&path))?;
         write_fixed(&path, &text)?;

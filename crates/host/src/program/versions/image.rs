@@ -251,6 +251,7 @@ impl ImageStart {
                 mounts: Vec::new(),
                 account: None,
                 holds_further: version.has_further_folder(),
+                keeps_libraries: version.behaviour().keeps_libraries,
                 hosts: version.further_names(),
                 host_name: rules.name.clone(),
             },
