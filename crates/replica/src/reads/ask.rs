@@ -42,6 +42,10 @@ const SILENT_IDS: u64 = 32;
 /// of all others would alternate, and each batch costs the same signatures.
 const GATHER_MAX: Duration = Duration::from_millis(5);
 
+/// For so long, a program's reads wait for the batch in flight. Between distant members, a
+/// browser's connections would otherwise take turns, and each read would need two round trips.
+const OVERLAP_AFTER: Duration = Duration::from_millis(10);
+
 /// The slots that a `current` batch may name. Any is safe, because a replica that has executed more
 /// replies `Past`.
 #[derive(Clone, Copy)]
@@ -81,6 +85,8 @@ pub(super) struct Asker {
     flights: Vec<Flight>,
     /// How many reads the next batch waits for, and until when.
     gather: (usize, Time),
+    /// When the queued reads may be sent beside another batch.
+    overlap_at: Option<Time>,
     /// The last id that was sent, and the last one to which each peer replied.
     id: u64,
     replied: BTreeMap<ReplicaId, u64>,
@@ -104,6 +110,7 @@ impl Asker {
             queue,
             flights,
             gather: Default::default(),
+            overlap_at: None,
             id: is_current.into(),
             replied,
             passed: None,
@@ -133,6 +140,9 @@ impl Asker {
         let is_paused = now < self.paused_until
             || self.paused_routes.get(self.route(&read.request.path)).is_some_and(|it| now < *it);
         let is_taken = !is_paused && self.queue.len() < QUEUE_MAX;
+        if self.queue.is_empty() && self.config.has_instances {
+            self.overlap_at = Some(now.plus(OVERLAP_AFTER));
+        }
         self.queue.extend(is_taken.then(|| (read, now.plus(self.timeout))));
         is_taken
     }
@@ -158,6 +168,7 @@ impl Asker {
         let gathering = self.queue.front().map(|_| self.gather.1);
         deadlines
             .chain(gathering)
+            .chain(self.queue.front().and(self.overlap_at))
             .chain(self.flights.first().and(slow_at))
             .chain(starting.flat_map(|it| [it.retry_at, it.retry_at.plus(SILENT_AFTER)]))
             .filter(|it| *it > now)
@@ -269,10 +280,11 @@ impl Asker {
         }
     }
 
-    /// Takes the reads that this replica has reached, if none is in flight or they fill a batch.
+    /// Takes the reads that this replica has reached, if they need not wait for another batch.
     fn next_batch(&mut self, now: Time, facts: Facts<'_>) -> Option<Vec<ReadSubmission>> {
         let gathered = if now < self.gather.1 { self.gather.0 } else { 1 };
-        let needed = if self.flights.is_empty() { gathered } else { READS_MAX };
+        let may_go = self.flights.is_empty() || self.overlap_at.is_some_and(|it| it <= now);
+        let needed = if may_go { gathered } else { READS_MAX };
         if self.flights.len() == IN_FLIGHT_MAX || self.queue.len() < needed {
             return None;
         }
