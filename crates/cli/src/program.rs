@@ -103,9 +103,8 @@ impl Program {
         console: &Console,
     ) -> Result<Command, Failure> {
         let files = command.with_compose().map(|it| it.take_files()).transpose()?;
-        let Some(application) = files.unwrap_or_default().read(console)? else {
-            return Ok(command);
-        };
+        let files = files.unwrap_or_default();
+        let Some(application) = files.read(console)? else { return Ok(command) };
         let parser = self.arguments();
         let (further, unknown) =
             crate::setup::compose::further_arguments(&application, &parser, given);
@@ -113,12 +112,18 @@ impl Program {
             console.note(format_args!("note: only a new cluster gets {}", unknown.join(", ")));
         }
         let mut words = Vec::from_iter(std::env::args_os());
+        if matches!(command, Command::Init(_)) {
+            // After --member, the parser would not see that the files name a program.
+            words.retain(|word| word != "--" && !files.files.iter().any(|file| word == file));
+            words.push("--".into());
+            words.extend(files.files.iter().map(Into::into));
+        }
         let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
         words.splice(end..end, further.into_iter().map(Into::into));
         let parsed =
             parser.try_get_matches_from(words).and_then(|it| Arguments::from_arg_matches(&it));
         let conflict = |error: clap::Error| {
-            let cause = error.to_string().lines().next().unwrap_or_default().replace("error: ", "");
+            let cause = crate::setup::compose::cause_of(&error);
             Failure::usage("compose", format!("with the keys of x-quorate, {cause}"))
         };
         let mut command = parsed.map_err(conflict)?.command;

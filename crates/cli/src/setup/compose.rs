@@ -124,11 +124,14 @@ fn check_option(name: &str, values: &[String]) -> Result<(), String> {
     }
     let words = ["a service".to_owned()].into_iter().chain(words_of(option, values)?);
     let parsed = parser.clone().try_get_matches_from(words);
-    parsed.map(drop).map_err(|error| {
-        let text = error.to_string();
-        let cause = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
-        Vec::from_iter(cause.split_whitespace()).join(" ").replace(char::is_control, "?")
-    })
+    parsed.map(drop).map_err(|error| cause_of(&error))
+}
+
+/// Returns the parser's complaint as one line, without its usage.
+pub(crate) fn cause_of(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let cause = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+    Vec::from_iter(cause.split_whitespace()).join(" ").replace(char::is_control, "?")
 }
 
 /// Returns the arguments that give an option these values.

@@ -190,4 +190,11 @@ fn the_doctor_writes_its_findings_beside_the_file_and_init_applies_them() {
     let config = read("quorate.toml");
     assert!(config.contains("checkpoint_entries = 10000") && config.contains("77000"), "{config}");
     assert!(read("services.bundle").contains("web@+media"));
+
+    for number in 0..4 {
+        let place = format!("--host o{number}.example --dir m{number}");
+        user.line(&format!("member new --name o{number}/r {place}")).exits(0);
+    }
+    let members = String::from_iter((0..4).map(|number| format!("m{number}/member.toml ")));
+    user.line(&format!("init --name shop.example --dir m0 --member {members}lone.yaml")).exits(0);
 }
