@@ -12,6 +12,9 @@ use http::{
 use quorate_proof::{idempotency, read::READ};
 use quorate_types::Refusal;
 
+/// Ends the detail of a refusal whose request the replica has never passed on.
+pub const NOT_TAKEN: &str = "; the request was not taken";
+
 /// Whether nobody verifies the response to a request with these headers, in lower case. Node's
 /// `fetch` sends only `Sec-Fetch-Mode: cors`. A router verifies what it has forwarded.
 pub fn is_browser_request<'a>(headers: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
@@ -45,8 +48,10 @@ pub(crate) fn as_page(
     (mut response, _problem): Reply,
     refusal: &Refusal,
     head: &Parts,
-    may_have_effect: bool,
+    was_passed_on: bool,
 ) -> Reply {
+    let may_have_effect =
+        was_passed_on && refusal.code != "overloaded" && !refusal.detail.ends_with(NOT_TAKEN);
     let is_read = matches!(head.method, Method::GET | Method::HEAD);
     let is_passing = refusal.status >= 500 || refusal.retry_after_s.is_some();
     let advice = match (is_read, is_passing) {
@@ -97,15 +102,18 @@ mod tests {
 
     #[test]
     fn a_page_says_whether_to_send_a_form_again_and_keeps_a_clients_text_as_text() {
-        for (method, code, may_have_effect, advice) in [
+        for (method, code, was_passed_on, advice) in [
             ("GET", codes::CERTIFY_TIMEOUT, true, "reload"),
             ("POST", codes::CERTIFY_TIMEOUT, true, "may have been saved"),
+            ("POST", codes::OVERLOADED, true, "Nothing was saved. Please send it again"),
+            ("POST", codes::NOT_READY, true, "Nothing was saved. Please send it again"),
             ("POST", codes::CLIENT_BUSY, false, "Nothing was saved. Please send it again"),
             ("POST", codes::BODY_TOO_LARGE, false, "Nothing was saved, because"),
         ] {
             let head = http::Request::builder().method(method).body(()).unwrap().into_parts().0;
-            let refusal = code.refusal("<script>");
-            let (response, page) = as_page(problem(&refusal), &refusal, &head, may_have_effect);
+            let end = if code == codes::NOT_READY { NOT_TAKEN } else { "" };
+            let refusal = code.refusal(format!("<script>{end}"));
+            let (response, page) = as_page(problem(&refusal), &refusal, &head, was_passed_on);
             let page = String::from_utf8(page.into()).unwrap();
             assert_eq!(response.status(), refusal.status);
             assert!(page.contains(advice) && page.contains(code.name), "{page}");

@@ -3,7 +3,11 @@
 //! Older verifiers refuse `Content-Encoding`, and many libraries offer gzip by themselves. So only
 //! a browser gets gzip, and a client that asks with [`ACCEPT_GZIP`].
 
-use crate::{admission::Admission, browser::is_from_browser, response::Reply};
+use crate::{
+    admission::Admission,
+    browser::is_from_browser,
+    response::{CONTENT_DIGEST, Reply},
+};
 use bytes::Bytes;
 use flate2::{Compression, GzBuilder};
 use http::{
@@ -18,11 +22,13 @@ use quorate_proof::{
     idempotency,
     repeated::is_harmless,
 };
+use quorate_system::locked;
 use std::{
+    collections::BTreeMap,
     io::{self, Write as _},
     num::NonZero,
     ops::RangeInclusive,
-    sync::LazyLock,
+    sync::{LazyLock, Mutex},
     thread::available_parallelism,
     time::Duration,
 };
@@ -39,8 +45,12 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 static CORES: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, NonZero::get)));
 
+const FILES_BYTES_MAX: usize = 16 << 20;
+
+static FILES: Mutex<CompressedFiles> = Mutex::new(CompressedFiles::EMPTY);
+
 /// Types that a site's files have, and its pages do not. WOFF is compressed already.
-const FILE_TYPES: [&str; 10] = [
+const FILE_TYPES: [&str; 12] = [
     "text/css",
     "text/javascript",
     "application/javascript",
@@ -48,6 +58,8 @@ const FILE_TYPES: [&str; 10] = [
     "application/wasm",
     "application/vnd.ms-fontobject",
     "image/svg+xml",
+    "image/x-icon",
+    "image/vnd.microsoft.icon",
     "font/ttf",
     "font/otf",
     "font/collection",
@@ -67,20 +79,25 @@ pub(crate) async fn compress(admission: &Admission, request: &HeaderMap, reply: 
     {
         return;
     }
-    let Some(compressed) = gzip(body.clone()).await.filter(|it| it.len() < body.len()) else {
-        return;
+    let digest = headers.get(CONTENT_DIGEST).filter(|_digest| is_file(headers));
+    let compressed = match digest {
+        Some(digest) => gzip_file(digest.as_bytes(), body.clone()).await,
+        None => gzip(body.clone()).await,
     };
+    let Some(compressed) = compressed.filter(|it| it.len() < body.len()) else { return };
     *body = compressed;
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     if headers.contains_key(CONTENT_LENGTH) {
         headers.insert(CONTENT_LENGTH, body.len().into());
     }
     // A cache must not serve it to others. A verifying client removes this line again.
-    headers.append(VARY, asking.into());
+    if !is_browser || !items(headers, &VARY).any(|name| name == asking.as_str()) {
+        headers.append(VARY, asking.into());
+    }
     if is_browser {
         // Both refer to the plain body.
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("none"));
-        headers.remove("content-digest");
+        headers.remove(CONTENT_DIGEST);
     }
 }
 
@@ -98,10 +115,8 @@ fn allows_gzip(coding: &str) -> bool {
 
 /// A compressed length can reveal a secret that stands beside an attacker's text (BREACH).
 fn may_compress(response: &HeaderMap, is_anonymous: impl FnOnce() -> bool) -> bool {
-    let content_type = items(response, &CONTENT_TYPE).next().unwrap_or_default();
-    let media_type = content_type.split(';').next().unwrap_or_default().trim();
-    let has_file_type = FILE_TYPES.contains(&media_type);
-    let is_text = has_file_type
+    let media_type = media_type(response);
+    let is_text = FILE_TYPES.contains(&media_type.as_str())
         || media_type.starts_with("text/")
         || ["/json", "+json", "/xml", "+xml"].iter().any(|end| media_type.ends_with(end));
     let caching = response.get(CACHE_CONTROL);
@@ -109,8 +124,16 @@ fn may_compress(response: &HeaderMap, is_anonymous: impl FnOnce() -> bool) -> bo
     let is_forbidden =
         !is_default && items(response, &CACHE_CONTROL).any(|it| it == "no-transform");
     let would_compress = items(response, &VARY).any(|name| name == ACCEPT_ENCODING.as_str());
-    let is_file = has_file_type && response.contains_key(LAST_MODIFIED);
-    is_text && !is_forbidden && (would_compress || is_file || is_anonymous())
+    is_text && !is_forbidden && (would_compress || is_file(response) || is_anonymous())
+}
+
+fn media_type(response: &HeaderMap) -> String {
+    let content_type = items(response, &CONTENT_TYPE).next().unwrap_or_default();
+    content_type.split(';').next().unwrap_or_default().trim().to_owned()
+}
+
+fn is_file(response: &HeaderMap) -> bool {
+    response.contains_key(LAST_MODIFIED) && FILE_TYPES.contains(&media_type(response).as_str())
 }
 
 /// Whether a request has no credential, which any header can be, and no other site has caused it.
@@ -121,6 +144,35 @@ fn is_anonymous(admission: &Admission, request: &HeaderMap) -> bool {
         "accept" | "accept-language" | "upgrade-insecure-requests" | idempotency::HEADER => true,
         text => text.starts_with("if-") || is_harmless(text) || !admission.may_pass(name),
     })
+}
+
+/// Compresses a file once for all visitors. The service has just sent these very bytes, so no stale
+/// or foreign file can come from here.
+async fn gzip_file(digest: &[u8], plain: Bytes) -> Option<Bytes> {
+    if let Some(compressed) = locked(&FILES).by_digest.get(digest) {
+        return Some(compressed.clone());
+    }
+    let compressed = gzip(plain).await?;
+    locked(&FILES).add(digest, &compressed);
+    Some(compressed)
+}
+
+struct CompressedFiles {
+    by_digest: BTreeMap<Vec<u8>, Bytes>,
+    bytes: usize,
+}
+
+impl CompressedFiles {
+    const EMPTY: Self = Self { by_digest: BTreeMap::new(), bytes: 0 };
+
+    fn add(&mut self, digest: &[u8], compressed: &[u8]) {
+        let bytes = digest.len() + compressed.len();
+        if self.bytes + bytes > FILES_BYTES_MAX {
+            *self = Self::EMPTY;
+        }
+        self.bytes += bytes;
+        self.by_digest.insert(digest.to_vec(), Bytes::copy_from_slice(compressed));
+    }
 }
 
 async fn gzip(plain: Bytes) -> Option<Bytes> {
@@ -134,4 +186,19 @@ async fn gzip(plain: Bytes) -> Option<Bytes> {
         io::Result::Ok(encoder.finish()?.into())
     };
     spawn_blocking(work).await.ok()?.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_file_is_compressed_once_and_the_kept_ones_are_bounded() {
+        let first = gzip_file(b"one", "tea, ".repeat(1_000).into()).await.unwrap();
+        assert_eq!(gzip_file(b"one", Bytes::new()).await.unwrap(), first);
+        assert_ne!(gzip_file(b"two", Bytes::new()).await.unwrap(), first);
+        let mut files = CompressedFiles::EMPTY;
+        (0..3).for_each(|digest| files.add(&[digest], &vec![0; FILES_BYTES_MAX / 3]));
+        assert_eq!(files.by_digest.len(), 1);
+    }
 }

@@ -136,8 +136,7 @@ impl Frontend {
             Err(refusal) => {
                 let mut reply = self.refuse(&refusal, head, body).await;
                 if browser::is_navigation(&head.headers) {
-                    let may_have_effect = was_passed_on && refusal.code != "overloaded";
-                    reply = browser::as_page(reply, &refusal, head, may_have_effect);
+                    reply = browser::as_page(reply, &refusal, head, was_passed_on);
                 }
                 (reply, None)
             }

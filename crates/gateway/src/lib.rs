@@ -78,7 +78,7 @@ pub use backend::{
     Backend, CommandRun, NewAcceptance, NewVersion, RecordedAcceptance, Rehearsal, RemovedFiles,
     Resource, ResourceBody, StagedVersion, TimedResponse, Timing, UnusedStart, withheld_refusal,
 };
-pub use browser::is_browser_request;
+pub use browser::{NOT_TAKEN, is_browser_request};
 pub use codes::{Code, explain};
 pub use coding::decompress;
 pub use config::{ConfigError, GatewayConfig};

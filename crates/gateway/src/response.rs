@@ -26,7 +26,7 @@ use quorate_types::{Proven, Refusal, Response as ServiceResponse};
 use serde::Serialize;
 use std::{fmt::Write as _, ops::Range};
 
-const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
+pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 const QUORATE_EPOCH: HeaderName = HeaderName::from_static("quorate-epoch");

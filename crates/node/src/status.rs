@@ -192,6 +192,9 @@ impl NodeStatus {
             (_, Comparison::Agrees) => {
                 info!(%replica, %slot, "the replica's instance agrees again");
             }
+            // The requests were at fault.
+            (_, Comparison::Silent)
+                if self.instance().and_then(InstanceMetrics::late_slot) == Some(slot) => {}
             (_, Comparison::Silent) => {
                 warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
             }

@@ -37,7 +37,7 @@ pub struct Repeats {
 
 impl Default for Repeats {
     fn default() -> Self {
-        Self { bytes_min: 4096, window: WINDOW }
+        Self { bytes_min: 512, window: WINDOW }
     }
 }
 

@@ -308,7 +308,7 @@ impl Driver {
         }
         refusal.detail.push_str(match self.parts.replica.is_running(request) {
             true => MAY_TAKE_EFFECT,
-            false => "; the request was not taken",
+            false => quorate_gateway::NOT_TAKEN,
         });
         Reply::Refused(refusal)
     }
