@@ -99,6 +99,11 @@ impl Connection {
         *self.is_own_client.get_or_init(ask).await
     }
 
+    /// Returns once an HTTP/1 client has closed the connection, or its own direction.
+    pub(crate) async fn left(&self) {
+        self.departure.wait().await;
+    }
+
     pub(crate) fn has_requests(&self) -> bool {
         self.requests_open.load(Relaxed) > 0
     }

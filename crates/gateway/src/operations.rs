@@ -326,7 +326,14 @@ async fn deploy<B: OperationsBackend>(
     request: Request,
 ) -> Routed {
     let version = read_json(request, VERSION_BYTES_MAX).await?;
-    json_response(&backend.deploy(version, sender.audience().await).await?)
+    // A rehearsal can take minutes. An operator who has given up must not vote after it.
+    tokio::select! {
+        biased;
+        staged = backend.deploy(version, sender.audience().await) => json_response(&staged?),
+        () = sender.connection.left() => {
+            Err(codes::NOT_READY.refusal("the client has closed its connection").into())
+        }
+    }
 }
 
 async fn accept<B: OperationsBackend>(

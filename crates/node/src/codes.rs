@@ -179,8 +179,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          how a bad migration is undone. Any request that is ordered before a quorum has accepted \
          the next version keeps the start instead, also one that a replica orders.";
     "deploy-outdated":
-        "The cluster decided on another version while this one was being accepted, or the files \
-         changed meanwhile. Run `quorate deploy` again.";
+        "The cluster decided on another version while this one was being accepted, the files \
+         changed meanwhile, or a later command of this member has replaced it. Run the command \
+         again if you still want it.";
     "outbox-malformed":
         "A server could route this path to the service's outbox, which only replicas may use. \
          Use another path, without dot segments.";

@@ -52,7 +52,7 @@ use std::{
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{sync::Notify, task::spawn_blocking, time::sleep};
 use tracing::{info, warn};
 
 /// How often the replica checks which members are still missing at the first start.
@@ -76,6 +76,8 @@ pub(crate) struct NodeParts {
     pub(crate) published: PublishedLog,
     pub(crate) pruning: Arc<PruningStatus>,
     pub(crate) rehearser: Option<Arc<Rehearser<FileDisk>>>,
+    /// Ends an operator's unfinished vote for a version, because a later one has come.
+    pub(crate) later_vote: Notify,
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,
     pub(crate) links: Links,

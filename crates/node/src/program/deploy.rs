@@ -198,11 +198,30 @@ impl Node {
         if let Some(staged) = self.ask_for_checkpoint(plan, &new).await? {
             return Ok(staged);
         }
-        let (version, mut staged) = self.stage_version(plan, &new).await?;
+        let (version, mut staged) = self.stage_unless_replaced(plan, &new).await?;
         if one_off_in(&new).is_some() {
             staged.command = Some(self.describe_one_off(plan, version, new.accept).await?);
         }
         Ok(staged)
+    }
+
+    /// A vote that is still rehearsed would otherwise be cast after a later one, and replace that.
+    async fn stage_unless_replaced(
+        &self,
+        plan: &ProgramPlan,
+        new: &NewVersion,
+    ) -> Result<(Digest, StagedVersion), Refusal> {
+        if new.accept {
+            self.later_vote.notify_waiters();
+        }
+        tokio::select! {
+            biased;
+            () = self.later_vote.notified(), if new.accept => {
+                let detail = "a later command of this member has replaced this one";
+                Err(Refusal::new(409, "deploy-outdated", detail))
+            }
+            staged = self.stage_version(plan, new) => staged,
+        }
     }
 
     async fn stage_version(

@@ -151,6 +151,7 @@ impl RunningEpoch {
             published: PublishedLog::new(config, keys.cosigner(), lasting.reader.clone()),
             pruning: Arc::clone(&lasting.pruning),
             rehearser: lasting.rehearser.clone(),
+            later_vote: tokio::sync::Notify::new(),
             status,
             vote_signer: keys.vote_signer(),
             links,

@@ -1,7 +1,11 @@
 //! `quorate exec`, `quorate logs` and `quorate export`.
 
 use super::{COUNTER, Fixture};
-use crate::{binary::Run, running::gateway};
+use crate::{
+    binary::Run,
+    running::{gateway, wait_for},
+    spawned::{Spawned, quorate_of},
+};
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 /// Adds ten to the count. The placeholder must reach it as it is.
@@ -46,6 +50,34 @@ fn a_command_runs_once_and_a_late_operator_only_sees_its_result() {
     fixture.user.run(&["exec", "--url", &url, "sh", "-c", ADD_TEN]).exits(7);
     assert_eq!(fixture.count(0).exits(0).stdout, "25");
     fixture.user.run(&["exec", "--url", &url, "--in", "db", "true"]).fails(1, "program-options");
+}
+
+#[test]
+fn a_command_that_is_replaced_or_interrupted_in_its_rehearsal_gets_no_vote() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    fixture.count(0).exits(0);
+    let is_rehearsing = || fixture.data(0).join("rehearsal").exists();
+    let exec = ["exec", "--config=cluster/r0/quorate.toml"];
+    let start_slow = || {
+        wait_for("the last rehearsal's end", || !is_rehearsing());
+        let mut command = quorate_of(&fixture.user);
+        let slow =
+            Spawned::new(command.args(exec).args(["sleep", "500"]), fixture.user.path("log"));
+        wait_for("the rehearsal", is_rehearsing);
+        slow
+    };
+    let votes = || fixture.status(0).unwrap()["deployment"]["accepted"].take();
+
+    let replaced = start_slow();
+    fixture.user.run(&[&exec[..], &["--discard=/", "true"]].concat()).exits(0);
+    wait_for("the refusal", || replaced.log().contains("has replaced this one"));
+    let before = votes();
+    assert_eq!(before.as_array().map(Vec::len), Some(1));
+
+    drop(start_slow());
+    wait_for("the rehearsal's end", || !is_rehearsing());
+    fixture.count(0).exits(0);
+    assert_eq!(votes(), before);
 }
 
 #[test]
