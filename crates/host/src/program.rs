@@ -101,7 +101,10 @@ pub use sandbox::{
     port_range,
 };
 pub use system::SystemChanges;
-pub(crate) use versions::image::changes::{Content, Listing, Overlay};
+pub(crate) use versions::image::{
+    changes::{Content, Listing, Overlay},
+    own_files::OwnFile,
+};
 pub use versions::{
     bundle::{Bundle, BundleContents, FileTree, Mount, Service, VersionChanges},
     env_file::{EnvFile, Expansion, expanded_variables},

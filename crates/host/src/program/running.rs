@@ -31,6 +31,7 @@ use super::{
     versions::{
         ProgramVersions,
         image::{
+            carried::CarriedFiles,
             changes::Overlay,
             further::{UsedFolders, remove_others},
             shared,
@@ -43,7 +44,11 @@ use mailbox::Mailbox;
 use part::{Part, PreparedPart, RunningPart};
 use quorate_types::{Digest, UnixMillis};
 use settling::Settler;
-use std::{fmt::Display, time::Duration};
+use std::{
+    fmt::Display,
+    io,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 use timeline::with_timers;
 use tokio::{
     task::spawn_blocking,
@@ -109,7 +114,7 @@ impl ProgramPlan {
         Some(timeline)
     }
 
-    fn start_time(&self) -> Option<std::time::SystemTime> {
+    fn start_time(&self) -> Option<SystemTime> {
         self.agreed.as_ref().map(AgreedValues::start_time)
     }
 
@@ -544,6 +549,9 @@ impl Program {
             of_further = (Stopped::Lost, lost.to_string());
         }
         self.wiring.stop().await;
+        if let Err(error) = self.save_own_files(UNIX_EPOCH + Duration::from_millis(time.0)) {
+            of_further = (Stopped::Lost, format!("the state cannot be completed: {error}"));
+        }
         self.forget();
         // No setting keeps the files after a lost process.
         if of_own.0 == Stopped::Clean || of_further.0 == Stopped::Lost {
@@ -551,6 +559,15 @@ impl Program {
         } else {
             of_own
         }
+    }
+
+    /// Adds what the replica keeps in the state, once all processes have ended.
+    fn save_own_files(&self, time: SystemTime) -> io::Result<()> {
+        if !self.plan.behaviour().carries_files {
+            return Ok(());
+        }
+        let workers = self.further.parts().iter().filter_map(|part| part.worker_files.as_ref());
+        CarriedFiles::save(&self.plan.home, workers, time)
     }
 
     fn forget(&mut self) {

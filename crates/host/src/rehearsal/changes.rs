@@ -6,7 +6,7 @@ use super::{
     stage::{ChangedFiles, OutsideFile},
 };
 use crate::program::{
-    Listing, Overlay, ProgramPlan,
+    Listing, Overlay, OwnFile, ProgramPlan,
     files::{ROOTS, has_pid_name, is_cache},
 };
 use std::{
@@ -105,14 +105,16 @@ fn check_whole(listing: Listing) -> Result<Listing, String> {
     if listing.is_cut { Err(reason.to_owned()) } else { Ok(listing) }
 }
 
-/// Returns a hash of the names, sizes and times of the files in a state.
+/// Returns a hash of the names, sizes and times of the program's files in a state.
 fn fingerprint(home: &Path) -> u64 {
+    let of_replica = Vec::from_iter(OwnFile::paths(home));
     let mut sum = 0_u64;
     let mut folders = Vec::from(ROOTS.map(|root| home.join(root)));
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let path = entry.path();
-            let is_local = is_cache(&entry.file_name()) || has_pid_name(&path);
+            let is_local =
+                is_cache(&entry.file_name()) || has_pid_name(&path) || of_replica.contains(&path);
             let Some(file) = entry.metadata().ok().filter(|_file| !is_local) else { continue };
             let mut hasher = DefaultHasher::new();
             path.hash(&mut hasher);

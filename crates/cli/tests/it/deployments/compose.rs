@@ -67,13 +67,16 @@ fn user_with_image() -> Option<User> {
 
 impl Fixture {
     fn of_box(arguments: &str) -> Option<(Self, Dev)> {
-        let user = user_with_image()?;
+        Some(Self::of_user(user_with_image()?, arguments))
+    }
+
+    fn of_user(user: User, arguments: &str) -> (Self, Dev) {
         let line =
             format!("{arguments} --dir cluster --port {} --call-timeout 60000", free_ports());
         let dev = Dev::start(&user, &Vec::from_iter(line.split(' ')));
         let fixture = Self { user, line, ready: dev.event("ready") };
         fixture.wait_until_serving();
-        Some((fixture, dev))
+        (fixture, dev)
     }
 
     /// Returns what the program's shell prints for a command, after a quorum has agreed on that.
@@ -145,6 +148,30 @@ fn services_start_in_order_share_volumes_and_keep_them_in_a_packed_version() {
     fixture.kill(3);
     let upload = fixture.data(3).join("program/work/quorate/.volumes/media/upload");
     wait_for("the upload", || upload.exists());
+}
+
+#[test]
+fn a_worker_keeps_the_files_of_its_start_until_its_settings_change() {
+    let Some(user) = user_with_image() else { return };
+    let scheduler = "printf x >>/tmp/schedule; printf y >>/media/schedule; \
+                     cat /tmp/schedule /media/schedule >/log/seen; exec box rest";
+    let compose = |variables: &str| {
+        format!(
+            "x-box: &box {{x-quorate: {{file: box.tar}}, volumes: [log:/log]}}\n\
+             volumes: {{log: }}\nservices:\n  web: {{<<: *box, ports: ['8000:80']}}\n  \
+             beat: {{<<: *box, command: sh -c '{scheduler}', environment: [{variables}]}}"
+        )
+    };
+    user.write("compose.yaml", compose(""));
+    let (fixture, _dev) = Fixture::of_user(user, "compose.yaml");
+    assert_eq!(fixture.shell("echo >>/log/reads; cat /log/seen"), "xy");
+    for seen in ["xxyy", "xxxyyy"] {
+        fixture.deploy_files("--again").exits(0);
+        assert_eq!(fixture.shell("echo >>/log/reads; cat /log/seen"), seen);
+    }
+    fixture.user.write("compose.yaml", compose("A=1"));
+    fixture.deploy_files("compose.yaml").exits(0);
+    assert_eq!(fixture.shell("echo >>/log/reads; cat /log/seen"), "xy");
 }
 
 #[test]

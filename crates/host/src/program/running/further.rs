@@ -13,8 +13,8 @@ use super::{
 use crate::{
     agreed::AgreedValues,
     program::{
-        MissingPorts, Notice, ProgramError, ProgramPlan, Readiness, files, messages::GuardMessage,
-        sandbox::stop::Stopped,
+        FilesError, MissingPorts, Notice, ProgramError, ProgramPlan, Readiness, files,
+        messages::GuardMessage, sandbox::stop::Stopped, versions::image::carried::WorkerFiles,
     },
 };
 use std::{future::poll_fn, task::Poll, time::Duration};
@@ -131,7 +131,12 @@ impl FurtherImages {
                 after: plan.start_timeout,
                 output: worker.output.last_lines(),
             }),
-            None => Ok(()),
+            None => {
+                let files = self.all.last().and_then(|worker| worker.worker_files.as_ref());
+                Ok(files
+                    .map_or(Ok(()), WorkerFiles::note_start)
+                    .map_err(FilesError::at(&plan.home))?)
+            }
         }
     }
 

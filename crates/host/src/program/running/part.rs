@@ -30,6 +30,7 @@ use crate::{
             PreparedInputs,
             image::{
                 ImageStart, OutsideWrites, ServiceStart,
+                carried::{CarriedFiles, WorkerFiles},
                 changes::Overlay,
                 further::{self, FurtherStart},
             },
@@ -43,7 +44,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{PathBuf, absolute},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use tokio::process::Command;
 use tracing::debug;
@@ -111,6 +112,7 @@ pub(super) struct RunningPart {
     pub(super) clock_file: Option<ClockFile>,
     timeline: Option<Timeline>,
     outside_writes: Option<OutsideWrites>,
+    pub(super) worker_files: Option<WorkerFiles>,
     _ports: Option<ProgramPorts>,
     _system_watch: Option<std::sync::mpsc::Sender<()>>,
 }
@@ -177,6 +179,16 @@ impl Part {
     /// Returns `None` unless it runs an image.
     pub(super) fn overlay(&self) -> Option<Overlay> {
         Some(Overlay::new(&self.plan.home, &self.image.as_ref()?.root, &self.name))
+    }
+
+    /// Returns `None` unless it is a worker that keeps the files of its start.
+    fn worker_files(&self) -> Option<WorkerFiles> {
+        let is_worker = self.is_further() && self.exposed.is_empty() && !self.runs_once();
+        if !is_worker || !self.plan.behaviour().carries_files {
+            return None;
+        }
+        let id = self.plan.rules().root_hash()?;
+        Some(WorkerFiles::new(&self.name, &self.plan.home, id, self.image.as_ref()?))
     }
 
     /// Whether the program's folder has a state of this part. A new image has none.
@@ -247,6 +259,12 @@ impl Part {
                 plan.start_time(),
                 last_files != plan.files.as_deref(),
             )?;
+        }
+        if let Some(worker) = self.worker_files() {
+            let time = plan.start_time().unwrap_or_else(SystemTime::now);
+            CarriedFiles::read(&self.program_home)
+                .and_then(|carried| worker.restore(&carried, time))
+                .map_err(FilesError::at(&plan.home))?;
         }
         let task_words = self.task_words();
         let own_command = self.image.as_ref().map(|image| quote_all(&image.command.words));
@@ -390,6 +408,7 @@ impl PreparedPart {
             clock_file,
             timeline: self.timeline.clone(),
             outside_writes: self.part.overlay().map(watch_outside),
+            worker_files: self.part.worker_files(),
             _ports: claimed,
             _system_watch: system_watch,
         })

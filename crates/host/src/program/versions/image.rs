@@ -18,14 +18,18 @@
 //! | `adopted` | builds a new volume from what the program had written there |
 //! | `outside` | notices data outside the volumes |
 //! | `changes` | lists the files there |
+//! | `carried` | keeps those that a worker creates at its start |
+//! | `own_files` | stores the replica's own files in the state |
 
 pub(crate) mod adopted;
 mod asked;
+pub(crate) mod carried;
 pub(crate) mod changes;
 mod filled;
 pub(crate) mod further;
 mod mounts;
 mod outside;
+pub(crate) mod own_files;
 mod service;
 pub(crate) mod shared;
 pub(super) mod shipped;

@@ -1,7 +1,9 @@
 //! Lists what an image has changed outside its volumes. Its overlay holds that until it restarts.
 //!
-//! Caches, logs and other files that nobody expects to last are left out.
+//! Caches, logs and other files that nobody expects to last are left out, and so is what a worker
+//! keeps.
 
+use super::carried::{can_be_carried, noted_in};
 use crate::program::files::{self, has_pid_name, hash_entry, is_cache};
 use quorate_system::files::short;
 use quorate_types::Digest;
@@ -91,6 +93,7 @@ impl Overlay {
     pub(crate) fn list(&self, is_discarded: &dyn Fn(&str) -> bool) -> Listing {
         let changes = files::changes(&self.home);
         let mut listing = Listing::default();
+        let carried = noted_in(&self.home);
         let mut entries_left = ENTRIES_MAX;
         let mut pending = vec![(PathBuf::new(), changes.symlink_metadata().ok())];
         while let Some((folder, Some(about))) = pending.pop() {
@@ -109,6 +112,9 @@ impl Overlay {
                 else {
                     continue;
                 };
+                if carried.contains(&path) && can_be_carried(&path, &file) {
+                    continue;
+                }
                 if is_discarded(&self.name_of(&path)) {
                     listing.has_discarded = true;
                     continue;
@@ -197,7 +203,7 @@ pub(super) fn is_opaque(folder: &Path) -> bool {
     short(folder).is_ok_and(|folder| read(&folder).is_ok())
 }
 
-fn is_ignored(path: &Path, file: &Metadata) -> bool {
+pub(super) fn is_ignored(path: &Path, file: &Metadata) -> bool {
     let kind = file.file_type();
     let name = path.file_name().unwrap_or_default();
     let lower = name.to_string_lossy().to_lowercase();

@@ -4,6 +4,7 @@
 //! HOME/work/quorate/NAME/        what the image sees as its `work`, with its volumes
 //! HOME/work/quorate/.volumes/    the volumes of a bundle's services
 //! HOME/work/quorate/.images      marks that folder as the replica's
+//! HOME/work/quorate/.workers     what the workers have created at their starts
 //! HOME/with/NAME/                its private folder, whose `work` is a link to the first
 //! ```
 //!
@@ -12,6 +13,7 @@
 
 use super::{
     ImageStart,
+    own_files::OwnFile,
     shared::VOLUMES_FOLDER,
     volumes::{create_folder, is_real_folder},
     words,
@@ -192,7 +194,7 @@ pub(crate) fn folder_of(name: &str) -> PathBuf {
     Path::new(FURTHER_FOLDER).join(name)
 }
 
-fn is_marked(folder: &Path) -> bool {
+pub(super) fn is_marked(folder: &Path) -> bool {
     folder.symlink_metadata().is_ok_and(|found| found.is_dir())
         && folder.join(MARK).symlink_metadata().is_ok_and(|found| found.is_file())
 }
@@ -255,6 +257,7 @@ pub(crate) fn remove_others(
         }
         keep_only(&folder, &|name| {
             name == MARK
+                || OwnFile::has_name(name)
                 || name == VOLUMES_FOLDER && volumes.is_some()
                 || images.iter().any(|image| image == name)
         })?;

@@ -1,0 +1,265 @@
+//! Carries the files that a worker creates at its start over to its next start.
+//!
+//! A scheduler notes its last runs in such a file, outside any volume. A container keeps that until
+//! it is created again. So does a worker here, or a daily job would wait longer than any checkpoint.
+//!
+//! Only small files count, in folders that the image has. What a later job leaves behind is not
+//! among them, and neither is a tree that the entrypoint builds.
+
+use super::{
+    ImageStart,
+    changes::{is_ignored, is_opaque},
+    own_files::OwnFile,
+};
+use crate::program::files;
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_proof::sha256;
+use quorate_types::Digest;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fs::{self, Metadata, Permissions},
+    io,
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{MetadataExt as _, PermissionsExt as _},
+    },
+    path::{Component, Path, PathBuf},
+    time::SystemTime,
+};
+
+/// A worker that creates more keeps none.
+const FILES_MAX: usize = 64;
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The files of all workers, by their names.
+#[derive(Debug, Default, BorshDeserialize, BorshSerialize)]
+pub(crate) struct CarriedFiles(BTreeMap<String, OfWorker>);
+
+#[derive(Debug, BorshDeserialize, BorshSerialize)]
+struct OfWorker {
+    settings: Digest,
+    /// Each path, with its mode and its bytes.
+    files: BTreeMap<Vec<u8>, (u32, Vec<u8>)>,
+}
+
+/// The overlay of a worker.
+#[derive(Clone, Debug)]
+pub(crate) struct WorkerFiles {
+    name: String,
+    /// Its private folder.
+    home: PathBuf,
+    root: PathBuf,
+    /// The hash of its image, command and variables. With others, it starts without any file.
+    settings: Digest,
+}
+
+impl CarriedFiles {
+    /// Reads them from the state in a program's folder.
+    pub(crate) fn read(home: &Path) -> io::Result<Self> {
+        OwnFile::Workers.read(home)?.map_or(Ok(Self::default()), |bytes| borsh::from_slice(&bytes))
+    }
+
+    /// Replaces them with those of workers that have ended.
+    pub(crate) fn save<'a>(
+        home: &Path,
+        workers: impl Iterator<Item = &'a WorkerFiles>,
+        time: SystemTime,
+    ) -> io::Result<()> {
+        let mut all = Self::default();
+        for worker in workers {
+            let files = worker.read()?;
+            if !files.is_empty() {
+                all.0.insert(worker.name.clone(), OfWorker { settings: worker.settings, files });
+            }
+        }
+        let bytes = if all.0.is_empty() { Vec::new() } else { borsh::to_vec(&all)? };
+        OwnFile::Workers.write(home, &bytes, time)
+    }
+}
+
+impl WorkerFiles {
+    pub(crate) fn new(name: &str, home: &Path, id: Digest, image: &ImageStart) -> Self {
+        let settings = borsh::to_vec(&(id, &image.command.words, &image.variables));
+        let settings = sha256(&settings.unwrap_or_default());
+        Self { name: name.to_owned(), home: home.to_owned(), root: image.root.clone(), settings }
+    }
+
+    /// Fills the empty overlay, before it is mounted.
+    pub(crate) fn restore(&self, carried: &CarriedFiles, time: SystemTime) -> io::Result<()> {
+        let own = carried.0.get(&self.name).filter(|own| own.settings == self.settings);
+        let changes = files::changes(&self.home);
+        let mut folders = BTreeSet::new();
+        for (path, (mode, bytes)) in own.iter().flat_map(|own| &own.files) {
+            let path = Path::new(OsStr::from_bytes(path));
+            if !path.components().all(|part| matches!(part, Component::Normal(_))) {
+                return Err(io::Error::other("a worker's file lies outside its image"));
+            }
+            let target = changes.join(path);
+            target.parent().into_iter().try_for_each(fs::create_dir_all)?;
+            fs::write(&target, bytes)?;
+            fs::set_permissions(&target, Permissions::from_mode(mode & 0o777))?;
+            files::set_time(&target, time)?;
+            folders.extend(path.ancestors().skip(1).filter(|it| it.file_name().is_some()));
+        }
+        // A folder of the overlay hides the attributes of the image's.
+        for folder in folders.into_iter().rev() {
+            let original = self.root.join(folder).symlink_metadata()?;
+            files::set_time(&changes.join(folder), original.modified()?)?;
+            fs::set_permissions(changes.join(folder), original.permissions())?;
+        }
+        Ok(())
+    }
+
+    /// Notes which files are carried, once the worker has started and rests.
+    pub(crate) fn note_start(&self) -> io::Result<()> {
+        let found = self.list();
+        let noted = if found.len() <= FILES_MAX { found } else { BTreeSet::new() };
+        let names = Vec::from_iter(noted.iter().map(|path| path.as_os_str().as_bytes()));
+        fs::write(list_path(&self.home), borsh::to_vec(&names)?)
+    }
+
+    /// Every process must have ended, so that no path can become a link.
+    fn read(&self) -> io::Result<BTreeMap<Vec<u8>, (u32, Vec<u8>)>> {
+        let mut all = BTreeMap::new();
+        for path in self.list().intersection(&noted_in(&self.home)) {
+            let file = files::changes(&self.home).join(path);
+            let about = file.symlink_metadata()?;
+            // An empty file may be a mount point or a lock.
+            if about.len() > 0 {
+                let mode = about.mode() & 0o777;
+                all.insert(path.as_os_str().as_bytes().to_vec(), (mode, fs::read(file)?));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Lists the new files that could be carried.
+    fn list(&self) -> BTreeSet<PathBuf> {
+        let changes = files::changes(&self.home);
+        let mut found = BTreeSet::new();
+        let mut pending = vec![PathBuf::new()];
+        while let Some(folder) = pending.pop() {
+            for entry in fs::read_dir(changes.join(&folder)).into_iter().flatten().flatten() {
+                let path = folder.join(entry.file_name());
+                let Ok(about) = entry.metadata() else { continue };
+                match self.root.join(&path).symlink_metadata() {
+                    Ok(original) if original.is_dir() && is_searched(&path, &about) => {
+                        pending.extend((!is_opaque(&entry.path())).then_some(path));
+                    }
+                    Err(_missing) if can_be_carried(&path, &about) => _ = found.insert(path),
+                    _ => {}
+                }
+            }
+        }
+        found
+    }
+}
+
+/// Each start writes `/etc` again. The mode is checked, because only root could read past it.
+fn is_searched(folder: &Path, about: &Metadata) -> bool {
+    let is_lasting = folder.ends_with("tmp") || !is_ignored(folder, about);
+    about.is_dir() && about.mode() & 0o500 == 0o500 && is_lasting && folder != Path::new("etc")
+}
+
+pub(super) fn can_be_carried(path: &Path, about: &Metadata) -> bool {
+    about.is_file()
+        && about.len() <= FILE_BYTES_MAX
+        && about.mode() & 0o400 != 0
+        && !is_ignored(path, about)
+        && path.extension().is_none_or(|extension| extension != "lock")
+}
+
+fn list_path(home: &Path) -> PathBuf {
+    files::private(home).join("carried")
+}
+
+/// Returns what the start of the image with this private folder has noted.
+pub(super) fn noted_in(home: &Path) -> BTreeSet<PathBuf> {
+    let bytes = fs::read(list_path(home)).unwrap_or_default();
+    let names: Vec<Vec<u8>> = borsh::from_slice(&bytes).unwrap_or_default();
+    names.iter().map(|name| OsStr::from_bytes(name).into()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::changes::Overlay, *};
+    use std::{os::unix::fs::symlink, time::UNIX_EPOCH};
+
+    struct Fixture {
+        folder: tempfile::TempDir,
+        worker: WorkerFiles,
+    }
+
+    impl Fixture {
+        fn new() -> Self {
+            let folder = tempfile::tempdir().unwrap();
+            files::recreate(&folder.path().join("program"), None, None).unwrap();
+            let [home, root] = ["home", "root"].map(|name| folder.path().join(name));
+            for name in ["tmp", "app", "etc", "var/log", "run"] {
+                fs::create_dir_all(root.join(name)).unwrap();
+            }
+            fs::write(root.join("app/code"), "old").unwrap();
+            fs::set_permissions(root.join("tmp"), Permissions::from_mode(0o1777)).unwrap();
+            let worker = WorkerFiles { name: "beat".into(), home, root, settings: Digest::ZERO };
+            Self { folder, worker }
+        }
+
+        fn path(&self, name: &str) -> PathBuf {
+            files::changes(&self.worker.home).join(name)
+        }
+
+        fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+            fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+            fs::write(self.path(name), bytes).unwrap();
+        }
+
+        /// Returns the files that the next start finds.
+        fn restart(&self, next: &WorkerFiles) -> Vec<PathBuf> {
+            let program = self.folder.path().join("program");
+            CarriedFiles::save(&program, [&self.worker].into_iter(), UNIX_EPOCH).unwrap();
+            fs::remove_dir_all(&self.worker.home).unwrap();
+            fs::create_dir_all(self.path("")).unwrap();
+            next.restore(&CarriedFiles::read(&program).unwrap(), UNIX_EPOCH).unwrap();
+            next.note_start().unwrap();
+            let mut found = files::list_files(&self.path("")).unwrap();
+            found.sort();
+            found
+        }
+    }
+
+    #[test]
+    fn only_the_small_lasting_files_of_a_start_reach_the_next_with_the_same_settings() {
+        let fixture = Fixture::new();
+        let kept = ["app/celerybeat-schedule", "tmp/schedule"];
+        let others = "app/code app/beat.pid app/beat.log app/new/file tmp/a.lock etc/hosts run/a \
+                      var/log/a app/large tmp/link";
+        kept.into_iter().chain(others.split(' ')).for_each(|name| fixture.write(name, "0"));
+        fixture.write("tmp/empty", "");
+        fixture.worker.note_start().unwrap();
+        fixture.write("tmp/schedule", "1");
+        fixture.write("tmp/upload", "personal");
+        fixture.write("app/large", vec![0; FILE_BYTES_MAX as usize + 1]);
+        fs::remove_file(fixture.path("tmp/link")).unwrap();
+        symlink("/etc/passwd", fixture.path("tmp/link")).unwrap();
+
+        let overlay = Overlay::new(&fixture.worker.home, &fixture.worker.root, "beat");
+        let outside = Vec::from_iter(overlay.list(&|_name| false).entries.into_keys());
+        assert_eq!(outside, ["app/code", "app/large", "app/new/file", "etc/hosts"].map(Path::new));
+        for _restart in 0..2 {
+            assert_eq!(fixture.restart(&fixture.worker), kept.map(Path::new));
+            assert_eq!(fs::read(fixture.path("tmp/schedule")).unwrap(), b"1");
+            assert_eq!(fixture.path("tmp").metadata().unwrap().mode() & 0o7777, 0o1777);
+        }
+        let changed = WorkerFiles { settings: Digest([1; 32]), ..fixture.worker.clone() };
+        assert!(fixture.restart(&changed).is_empty());
+    }
+
+    #[test]
+    fn a_start_that_creates_too_many_files_keeps_none() {
+        let fixture = Fixture::new();
+        (0..=FILES_MAX).for_each(|number| fixture.write(&format!("app/{number}"), "0"));
+        fixture.worker.note_start().unwrap();
+        assert!(fixture.restart(&fixture.worker).is_empty());
+    }
+}

@@ -1,0 +1,71 @@
+//! The files that the replica itself keeps in a program's state, beside the further images.
+//!
+//! It writes them once all processes have ended. A program without an image can reach their folder,
+//! so no link is followed.
+
+use super::further::{create_parent, is_marked};
+use crate::program::{files, image_parts::FURTHER_FOLDER};
+use quorate_system::files::ignore_not_found;
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, Write as _},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+/// One of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OwnFile {
+    /// What workers have created at their starts.
+    Workers,
+}
+
+impl OwnFile {
+    const ALL: [Self; 1] = [Self::Workers];
+
+    /// No image can have such a name.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Workers => ".workers",
+        }
+    }
+
+    /// Whether this name in the folder of the further images is one of theirs.
+    pub(crate) fn has_name(name: &str) -> bool {
+        Self::ALL.iter().any(|file| file.name() == name)
+    }
+
+    /// Returns their paths in a program's folder.
+    pub(crate) fn paths(home: &Path) -> impl Iterator<Item = PathBuf> {
+        Self::ALL.into_iter().map(|file| folder_in(home).join(file.name()))
+    }
+
+    /// Returns `None` if the state lacks it.
+    pub(crate) fn read(self, home: &Path) -> io::Result<Option<Vec<u8>>> {
+        let path = folder_in(home).join(self.name());
+        let is_file = path.symlink_metadata().is_ok_and(|found| found.is_file());
+        (is_marked(&folder_in(home)) && is_file).then(|| fs::read(path)).transpose()
+    }
+
+    /// Replaces it, or removes it if there are no bytes. Whatever changes gets `time`.
+    pub(crate) fn write(self, home: &Path, bytes: &[u8], time: SystemTime) -> io::Result<()> {
+        if self.read(home)?.unwrap_or_default() == bytes {
+            return Ok(());
+        }
+        create_parent(home, Some(time)).map_err(io::Error::other)?;
+        let path = folder_in(home).join(self.name());
+        ignore_not_found(fs::remove_file(&path))?;
+        if !bytes.is_empty() {
+            let mut file = File::create_new(&path)?;
+            file.write_all(bytes)?;
+            file.set_permissions(Permissions::from_mode(0o644))?;
+            files::set_time(&path, time)?;
+        }
+        files::set_time(&folder_in(home), time)
+    }
+}
+
+fn folder_in(home: &Path) -> PathBuf {
+    files::work(home).join(FURTHER_FOLDER)
+}
