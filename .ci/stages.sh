@@ -94,7 +94,7 @@ TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/packs.py bench/programs/data
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/network.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide
-    tests/dumps bench/mail.py bench/programs/mailer.py
+    tests/dumps bench/mail.py bench/programs/mailer.py bench/users.py
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
     tests/session/hosts/operate.py tests/session/hosts/tier.py tests/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript

@@ -33,7 +33,7 @@ const TOPICS: [(Option<&str>, &str); 9] = [
     ),
     (
         Some("Your program"),
-        "volume with_run service_port user root checkpoint_entries dump dump_entries \
+        "volume with_run service_port user users root checkpoint_entries dump dump_entries \
          ready_output start_wait_ms start_time call_timeout read_route other_first_version \
          replay trust_state service",
     ),

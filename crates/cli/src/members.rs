@@ -8,6 +8,7 @@ use quorate_config::{
     joint::change::{Accepted, check_next, describe, id_of, shared_keys, warnings},
 };
 use quorate_gateway::proposals::Proposals;
+use quorate_host::program::Profile;
 use quorate_proof::NextEpoch;
 use quorate_replica::epochs::{Approvals, approval::REQUEST_BYTES_MAX};
 use quorate_system::clock::wall_clock;
@@ -18,6 +19,22 @@ use std::path::Path;
 mod ring;
 
 pub(crate) use ring::needs_rewind;
+
+const KEYS_STAY: &str = "a member that leaves can still sign for its organisation's people, until \
+    a quorum deploys a version whose `users` lack its keys";
+
+fn removes_member(config: &Config, after: &[Config]) -> bool {
+    let names = |config: &Config| {
+        Vec::from_iter(config.policy().witnesses().iter().map(|witness| witness.name.clone()))
+    };
+    let staying = Vec::from_iter(after.iter().flat_map(names));
+    names(config).iter().any(|name| !staying.contains(name))
+}
+
+fn has_users(status: &quorate_gateway::Status) -> bool {
+    let rules = status.instance.as_ref().and_then(|instance| instance.rules.as_ref());
+    rules.is_some_and(|rules| Profile::of_names(&rules.agree).is_ok_and(|it| it.users.is_some()))
+}
 
 /// The replica of the operator who runs the command.
 pub(crate) struct OwnReplica {
@@ -77,6 +94,9 @@ impl OwnReplica {
                     warnings.push(format!("the log is unreadable: {}", failure.message))
                 }
             }
+        }
+        if removes_member(config, &after) && has_users(&status) {
+            warnings.push(KEYS_STAY.to_owned());
         }
         warnings.extend(ring::review(config, &after[0], lose_blocks).await?);
         if let Some(other) = Accepted::read(config, wall_clock()).filter(|it| it != next) {

@@ -170,8 +170,9 @@ impl ProgramArguments {
     }
 
     /// Returns the options that the session tier lacks, and whether each is given.
-    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 9] {
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 10] {
         [
+            ("--users", self.agreement.users.is_some()),
             ("--dump", self.dumps.is_given()),
             ("--image or a Compose file", self.image.is_given()),
             ("--root", self.root.is_some()),
@@ -335,6 +336,7 @@ impl ProgramArguments {
             has_outbox: false,
             own_ports: asked.own_ports,
             mail: asked.mail,
+            users: asked.users,
         };
         check_apart(spec.root.as_ref(), spec.files.as_deref())?;
         agreement::check_rules(&spec).and(Ok(Some(spec)))

@@ -8,6 +8,7 @@ use crate::{
     project::Project,
     service::{DraftService, host_name},
     sources::ProjectFolder,
+    users,
     variables::Variables,
 };
 use quorate_host::program::{FileTree, FurtherImage};
@@ -231,7 +232,7 @@ fn choose_program(top: &Item<'_>, services: &BTreeMap<String, DraftService>) -> 
 fn read_options(top: &Item<'_>, caller: &dyn Caller) -> BTreeMap<String, Vec<String>> {
     let mut options = BTreeMap::new();
     for (name, item) in top.entries_of(OWN).into_iter().filter(|(name, _item)| *name != "serve") {
-        let values = item.texts();
+        let values = if name == users::KEY { vec![users::option_of(&item)] } else { item.texts() };
         if item.accept(caller.check_option(name, &values)).is_some() {
             options.insert(name.to_owned(), values);
         }

@@ -38,10 +38,19 @@ impl Report {
 
     /// Prints the notes, and returns the problems.
     pub(crate) fn finish(self, caller: &dyn Caller) -> Result<(), Error> {
-        for (sentence, subjects) in self.notes.into_inner() {
+        for (sentence, subjects) in self.notes.take() {
             let subjects = Vec::from_iter(subjects).join(", ");
             caller.note(&format!("{sentence}: {}", subjects.replace(char::is_control, "?")));
         }
+        self.into_problems()
+    }
+
+    /// Returns how many problems it has.
+    pub(crate) fn count(&self) -> usize {
+        self.problems.borrow().len()
+    }
+
+    pub(crate) fn into_problems(self) -> Result<(), Error> {
         let mut problems = self.problems.into_inner();
         problems.sort_by_key(|problem| (problem.place.file.clone(), problem.place.line));
         if problems.is_empty() { Ok(()) } else { Err(Error::Problems(problems)) }

@@ -10,6 +10,7 @@
 //! | `findings` | merges and writes the doctor's file |
 //! | `draft` | chooses the active services, and the one that gets the requests |
 //! | `service`, `mounts`, `sources` | translate one service, its mounts, and the files in those |
+//! | `users` | reads the organisations that sign for their people |
 //! | `keys`, `item` | say which keys are known, and collect problems and notes |
 //! | `images`, `registry`, `reference` | find an image by its name, and keep a copy |
 //! | `project` | takes each file through the steps below |
@@ -39,12 +40,14 @@ mod sources;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod users;
 mod variables;
 mod yaml;
 
 pub use application::Application;
 pub use findings::{Finding, Findings, FindingsFile};
 pub use tree::{Place, Problem};
+pub use users::read_users;
 
 use indicatif::ProgressBar;
 use std::path::PathBuf;

@@ -128,6 +128,8 @@ pub struct ProgramSpec {
     pub own_ports: BTreeSet<u16>,
     /// The `HOST:PORT` of its mail server.
     pub mail: Option<String>,
+    /// The organisations that sign for their people.
+    pub users: Option<quorate_host::program::UserRules>,
     /// What is replaced in response bodies.
     pub replace: Vec<quorate_host::BodyRule>,
     /// How long the program may take to listen, unless that is the default.
@@ -183,7 +185,8 @@ impl ProgramSpec {
         let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
         let own_ports = self.own_ports.clone();
         let bundle = self.bundle.as_ref().map(|bundle| bundle.hash().to_string());
-        let base = Profile { mail: self.mail.clone(), ..Profile::NEWEST };
+        let base =
+            Profile { mail: self.mail.clone(), users: self.users.clone(), ..Profile::NEWEST };
         Profile { edition, root, image, env_file, bundle, with, dump, own_ports, ..base }
             .with(mechanisms, self.replace.clone())
     }

@@ -73,6 +73,7 @@ pub const CLIENT_HOST: &str = "quorate-host";
 pub(crate) struct Admission {
     header_filter: HeaderFilter,
     authorities: Vec<String>,
+    accepts_any_host: bool,
     pub(crate) public_urls: Mutex<Vec<PublicUrl>>,
     chain: ChainRules,
     requests: RequestRules,
@@ -99,6 +100,7 @@ impl Admission {
         Self {
             header_filter,
             authorities: authorities.cloned().collect(),
+            accepts_any_host: config.accepts_any_host,
             covered_names: names
                 .filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
                 .collect(),
@@ -221,7 +223,8 @@ impl Admission {
             (None, None) => return Err(codes::HOST_MISSING.refusal("the request names no host")),
         };
 
-        if self.authorities.iter().any(|name| name.eq_ignore_ascii_case(host))
+        if self.accepts_any_host
+            || self.authorities.iter().any(|name| name.eq_ignore_ascii_case(host))
             || locked(&self.public_urls).iter().any(|url| url.is_host(host))
         {
             return Ok(Some(host));

@@ -372,6 +372,15 @@ codes! {
     COPY_OWN_PATH = 403 "copy-own-path":
         "Replicas use this path to control their service instances (`reset_url`, `save_url` or \
          `load_url`). Clients cannot call it, or any path that a server could take for it.";
+    USER_NAME = 400 "user-name":
+        "A person's name must have 1 to 100 ASCII letters, digits or characters of ._@+-, and must \
+         be sent once. The program has not seen the request. Let the sign-on proxy send another \
+         attribute, such as the login name, and let it overwrite the header.";
+    USER_REQUIRED = 403 "user-required":
+        "The running version has `users`, so the program gets only requests that a listed \
+         organisation has signed with a name in Signed-User, and reads of the public routes. It has \
+         not seen this one. Use your organisation's address. Operators: check that the sign-on \
+         sends the header of `quorate proxy --user-header`, and that `quorate status` lists your key.";
     FAULTS_REFUSED = 403 "faults-refused":
         "Faults can be injected only in development clusters, and never by a web page.";
     FAULT_MALFORMED = 400 "fault-malformed":

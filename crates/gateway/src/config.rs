@@ -13,6 +13,8 @@ pub struct GatewayConfig {
     pub authority: String,
     /// Other accepted values of `Host` (`host:port`). The comparison ignores case.
     pub aliases: Vec<String>,
+    /// Whether any `Host` is accepted, because no browser can reach the socket by itself.
+    pub accepts_any_host: bool,
     /// The URLs at which clients reach the service, the default one first. The ordered request
     /// records which one the client used, and the service sees that as its own URL.
     pub public_urls: Vec<PublicUrl>,
@@ -44,6 +46,7 @@ impl GatewayConfig {
         Self {
             authority: authority.into(),
             aliases: Vec::new(),
+            accepts_any_host: false,
             public_urls: Vec::new(),
             chain: ChainRules::default(),
             requests: RequestRules::None,

@@ -5,6 +5,7 @@ use crate::{
     guard::{Departure, GuardedSocket, PendingRefusal},
     limits::{HEADER_LINES_MAX, Limits, ROUTER_LINES, transfer_time},
     quota::{BodyPermit, ConnectionPermit, RequestPermit},
+    socket::Stream,
     tls::Tls,
     waits::WaitPermit,
 };
@@ -33,7 +34,6 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
     sync::OnceCell,
     sync::watch,
     task::spawn_blocking,
@@ -262,10 +262,16 @@ pub(crate) async fn serve_connection(
     tls: Option<Tls>,
     builder: Arc<auto::Builder<TokioExecutor>>,
     responder: Arc<dyn Responder>,
-    socket: TcpStream,
+    socket: Stream,
     connection: Arc<Connection>,
     mut stop: watch::Receiver<bool>,
 ) {
+    let socket = match socket {
+        Stream::Tcp(socket, _peer) => socket,
+        Stream::Unix(file) => {
+            return serve_stream(builder, responder, file, connection, stop).await;
+        }
+    };
     let Some(tls) = tls else {
         return serve_stream(builder, responder, socket, connection, stop).await;
     };

@@ -19,6 +19,8 @@
 //! | `deadline` | limits the wait for that response |
 //! | [`relay`] | gets the response from other gateways, for `quorate proxy` |
 //! | `proxy_url` | translates between a relay's URL and the service's |
+//! | `sign_on` | takes a person's name from a sign-on proxy, and drops its other headers |
+//! | `socket` | accepts connections on a port or on a Unix socket |
 //! | [`sequenced`] | gets the response from a sequencer of layer 2 |
 //! | `internal_paths` | recognises the service's paths that clients must not reach |
 //! | `coding` | decompresses request bodies |
@@ -67,6 +69,8 @@ pub mod relay;
 mod response;
 pub mod sequenced;
 mod server;
+mod sign_on;
+mod socket;
 pub mod status;
 pub mod tls;
 mod ui;
@@ -93,6 +97,8 @@ pub use operations::{
 };
 pub use relay::{Relay, Relayed, Upstream};
 pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
+pub use sign_on::SignOn;
+pub use socket::Socket;
 pub use status::{
     AcceptedVersion, AnswerStatus, Audience, DeploymentStatus, DestinationStatus, DifferenceStatus,
     DivergentReplica, GroupGateways, HIDDEN_VARIABLES, InstanceStatus, LaneSummary, LastHead,

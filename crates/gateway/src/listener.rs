@@ -11,6 +11,7 @@ use crate::{
     frontend::{Frontend, Permits},
     limits::Limits,
     response::{Reply, ResponseWriter},
+    socket::Socket,
     tls::Tls,
     well_known,
 };
@@ -27,6 +28,11 @@ use tokio::{net::TcpListener, sync::SetOnce};
 pub(crate) trait Handler: Send + Sync + 'static {
     /// The request headers that the handler gets.
     const HEADER_FILTER: HeaderFilter = HeaderFilter::Covered;
+
+    /// Removes the headers that nothing else may see, before admission.
+    fn filter(&self, _head: &mut Parts) -> Result<(), Refusal> {
+        Ok(())
+    }
 
     /// Applies the handler's own checks, before the listener reads the body.
     fn check(&self, _call: Call<'_>) -> Result<(), Refusal> {
@@ -107,8 +113,12 @@ impl<H: Handler> Listener<H> {
 
     /// Serves HTTP/1.1 and HTTP/2 (with prior knowledge) until `shutdown` completes. It then stops
     /// accepting connections, and gives open requests a grace period.
-    pub async fn serve(&self, socket: TcpListener, shutdown: impl Future<Output = ()> + Send) {
-        self.serve_until(socket, None, Box::pin(shutdown)).await;
+    pub async fn serve(
+        &self,
+        socket: impl Into<Socket>,
+        shutdown: impl Future<Output = ()> + Send,
+    ) {
+        self.serve_until(socket.into(), None, Box::pin(shutdown)).await;
     }
 
     /// Like [`Self::serve`], but only over TLS. The handshake chooses between HTTP/1.1 and HTTP/2.
@@ -118,15 +128,10 @@ impl<H: Handler> Listener<H> {
         tls: Tls,
         shutdown: impl Future<Output = ()> + Send,
     ) {
-        self.serve_until(socket, Some(tls), Box::pin(shutdown)).await;
+        self.serve_until(socket.into(), Some(tls), Box::pin(shutdown)).await;
     }
 
-    async fn serve_until(
-        &self,
-        socket: TcpListener,
-        tls: Option<Tls>,
-        shutdown: BoxFuture<'_, ()>,
-    ) {
+    async fn serve_until(&self, socket: Socket, tls: Option<Tls>, shutdown: BoxFuture<'_, ()>) {
         let stop = async {
             shutdown.await;
             let _ = self.0.stopping.set(());
@@ -177,9 +182,12 @@ impl<H: Handler> Responder for Listener<H> {
         Box::pin(async move {
             let frontend = &self.0.frontend;
             frontend.counters.count_request();
-            let (head, mut body) = request.into_parts();
+            let (mut head, mut body) = request.into_parts();
             let mut was_passed_on = false;
-            let result = self.handle(&connection, &head, &mut body, &mut was_passed_on).await;
+            let result = match self.0.handler.filter(&mut head) {
+                Ok(()) => self.handle(&connection, &head, &mut body, &mut was_passed_on).await,
+                Err(refusal) => Err(refusal),
+            };
             frontend.finish(result, &head, &mut body, was_passed_on).await.map(Body::new)
         })
     }

@@ -146,7 +146,7 @@ async fn serve(
         quota,
         tls: None,
     };
-    server.serve(listener, Box::pin(shutdown)).await;
+    server.serve(listener.into(), Box::pin(shutdown)).await;
 }
 
 /// Returns the routes of the operations listener.

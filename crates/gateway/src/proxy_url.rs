@@ -24,8 +24,7 @@ impl ProxyUrl {
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let host = head.uri.authority().map(Authority::as_str).or(header(HOST.as_str()))?;
         let tls_url = PublicUrl::new(true, host)?;
-        let has_tls_url =
-            |name| header(name).is_some_and(|url| strip_origin(url, &tls_url).is_some());
+        let has_tls_url = |name| header(name).is_some_and(|url| tls_url.strip_from(url).is_some());
         let is_tls = header("x-forwarded-proto") == Some("https")
             || has_tls_url(ORIGIN.as_str())
             || !head.headers.contains_key(ORIGIN) && has_tls_url(REFERER.as_str());
@@ -34,7 +33,12 @@ impl ProxyUrl {
 
     /// Returns whether an `Origin` is the relay's own.
     pub(crate) fn is_origin(&self, origin: &str) -> bool {
-        strip_origin(origin, &self.0) == Some("")
+        self.0.strip_from(origin) == Some("")
+    }
+
+    /// Returns whether a URL leads to the relay.
+    pub(crate) fn is_origin_of(&self, url: &str) -> bool {
+        self.0.strip_from(url).is_some()
     }
 
     /// Replaces the relay's URL in `Origin`, `Referer` and WebDAV's `Destination`, unless the
@@ -48,12 +52,14 @@ impl ProxyUrl {
         let is_translated = |(name, value): &&mut (String, String)| {
             matches!(name.as_str(), "origin" | "referer" | "destination")
                 && !signed.contains(&format!("\"{name}\""))
-                && strip_origin(value, &self.0).is_some()
+                && self.is_origin_of(value)
         };
         let headers: Vec<_> = request.fields.iter_mut().filter(is_translated).collect();
         if !headers.is_empty() {
             let service_url = service_url.await;
-            headers.into_iter().for_each(|(_, value)| replace_origin(value, &self.0, &service_url));
+            for (_name, value) in headers {
+                *value = self.0.replace_in(value, &service_url);
+            }
         }
     }
 
@@ -75,60 +81,16 @@ impl ProxyUrl {
         let absolute: Vec<_> = response.fields.iter_mut().filter(is_absolute).collect();
         if !absolute.is_empty() {
             let service_url = service_url.await;
-            absolute
-                .into_iter()
-                .for_each(|(_, value)| replace_origin(value, &service_url, &self.0));
+            for (_name, value) in absolute {
+                *value = service_url.replace_in(value, &self.0);
+            }
         }
-    }
-}
-
-/// Returns the rest of a URL that has this origin. `//HOST` matches any scheme.
-fn strip_origin<'a>(url: &'a str, origin: &PublicUrl) -> Option<&'a str> {
-    let (scheme, rest) = url.split_once("//")?;
-    let is_scheme = |scheme: &str| scheme.eq_ignore_ascii_case(origin.scheme());
-    let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    let scheme_matches = scheme.is_empty() || scheme.strip_suffix(':').is_some_and(is_scheme);
-    (scheme_matches && origin.is_host(authority)).then_some(rest)
-}
-
-fn replace_origin(url: &mut String, from: &PublicUrl, to: &PublicUrl) {
-    if let Some(rest) = strip_origin(url, from) {
-        *url = format!("{}://{}{rest}", to.scheme(), to.authority);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_url_is_translated_only_if_its_origin_matches_exactly() {
-        let from = PublicUrl::parse("https://shop.example").unwrap();
-        let to = PublicUrl::parse("http://127.0.0.1:8400").unwrap();
-        let replaced = |url: &str| {
-            let mut url = url.to_owned();
-            replace_origin(&mut url, &from, &to);
-            url
-        };
-        for origin in ["https://shop.example", "HTTPS://Shop.Example:443", "//shop.example"] {
-            for rest in ["", "/", "/a?b=https://shop.example", "?a", "#a", "//other.example"] {
-                let expected = format!("http://127.0.0.1:8400{rest}");
-                assert_eq!(replaced(&format!("{origin}{rest}")), expected);
-            }
-        }
-        for foreign in [
-            "null",
-            "http://shop.example/",
-            "https://shop.example:8443/",
-            "https://shop.example.other.example/",
-            "https://shop.example@other.example/",
-            "https://other.example/https://shop.example",
-            "/a?next=https://shop.example/",
-            "/a//shop.example/",
-        ] {
-            assert_eq!(replaced(foreign), foreign);
-        }
-    }
 
     #[test]
     fn a_request_shows_whether_it_came_through_a_tls_front_end() {

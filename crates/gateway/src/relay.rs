@@ -10,6 +10,7 @@
 //! - It forwards a sequencer's response with the receipts that [`Upstream`] has verified.
 //! - It refuses web pages from origins that are not configured, because a local relay may give
 //!   access to a service that no page should reach.
+//! - Behind a sign-on proxy, it filters requests (`sign_on`), translates no URL and sends no proof.
 
 use crate::{
     admission::HeaderFilter,
@@ -21,9 +22,10 @@ use crate::{
     proxy_url::ProxyUrl,
     response::{ProofPreference, Reply},
     sequenced::SequencerResponse,
+    sign_on::SignOn,
     well_known::{self, PLAIN_TEXT},
 };
-use http::StatusCode;
+use http::{StatusCode, request::Parts};
 use quorate_proof::PublicUrl;
 use quorate_types::{Proven, Refusal, Request};
 
@@ -71,17 +73,31 @@ pub type Relay<U> = Listener<RelayHandler<U>>;
 /// Sends each request upstream, and translates between the two URLs.
 pub struct RelayHandler<U> {
     upstream: U,
+    sign_on: Option<SignOn>,
 }
 
 impl<U: Upstream> Relay<U> {
     /// Creates a relay. It needs no coverage, because only the upstream gateways know it.
     pub fn new(config: &GatewayConfig, upstream: U) -> Result<Self, ConfigError> {
-        Self::with_handler(config, RelayHandler { upstream })
+        Self::with_handler(config, RelayHandler { upstream, sign_on: None })
+    }
+
+    /// Creates a relay behind a sign-on proxy. `upstream` signs the requests with `Signed-User`.
+    pub fn behind(
+        sign_on: SignOn,
+        config: &GatewayConfig,
+        upstream: U,
+    ) -> Result<Self, ConfigError> {
+        Self::with_handler(config, RelayHandler { upstream, sign_on: Some(sign_on) })
     }
 }
 
 impl<U: Upstream> Handler for RelayHandler<U> {
     const HEADER_FILTER: HeaderFilter = HeaderFilter::EndToEnd;
+
+    fn filter(&self, head: &mut Parts) -> Result<(), Refusal> {
+        self.sign_on.as_ref().map_or(Ok(()), |sign_on| sign_on.filter(head))
+    }
 
     /// Refuses web pages from origins that are not configured. Allows the pages that the relay
     /// itself served, whose origin matches the `Host`.
@@ -114,7 +130,7 @@ impl<U: Upstream> Handler for RelayHandler<U> {
 
     async fn forward(&self, call: Call<'_>, mut request: Request, permits: Permits) -> Forwarded {
         let Call { head, origin, writer, .. } = call;
-        let proxy_url = ProxyUrl::from_head(head);
+        let proxy_url = if self.sign_on.is_none() { ProxyUrl::from_head(head) } else { None };
         if let Some(url) = &proxy_url {
             url.translate_request(&mut request, self.upstream.public_url()).await;
         }
@@ -127,6 +143,11 @@ impl<U: Upstream> Handler for RelayHandler<U> {
             url.translate_response(head, response, self.upstream.public_url()).await;
         }
         let proven = match relayed {
+            Relayed::Proven(Proven { mut response, .. }) if self.sign_on.is_some() => {
+                SignOn::finish(&mut response);
+                let plain = SequencerResponse { response, receipt_headers: Vec::new() };
+                return Ok((writer.sequenced(plain, head.method.as_str(), origin)?, in_flight));
+            }
             Relayed::Proven(proven) => proven,
             Relayed::Sequenced(response) => {
                 return Ok((writer.sequenced(response, head.method.as_str(), origin)?, in_flight));

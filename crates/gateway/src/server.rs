@@ -8,11 +8,11 @@ use crate::{
     occupancy::Occupancy,
     quota::{ConnectionPermit, Quota},
     response::problem,
+    socket::{Socket, Stream},
     tls::Tls,
 };
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{
-    net::{TcpListener, TcpStream},
     sync::watch,
     task::{JoinError, JoinSet},
 };
@@ -33,15 +33,11 @@ pub(crate) struct Server {
 
 impl Server {
     /// Serves until `shutdown` completes, and then gives open requests the grace period to finish.
-    pub(crate) fn serve(
-        self,
-        listener: TcpListener,
-        shutdown: BoxFuture<'_, ()>,
-    ) -> BoxFuture<'_, ()> {
+    pub(crate) fn serve(self, listener: Socket, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
         Box::pin(self.accept_until(listener, shutdown))
     }
 
-    async fn accept_until(self, listener: TcpListener, mut shutdown: BoxFuture<'_, ()>) {
+    async fn accept_until(self, listener: Socket, mut shutdown: BoxFuture<'_, ()>) {
         let builder = Arc::new(connection::builder(&self.limits));
         let (stop, stopped) = watch::channel(false);
         let (mut connections, mut occupancy) = (JoinSet::new(), Occupancy::default());
@@ -53,14 +49,13 @@ impl Server {
                     log_panic(result.map(drop));
                 }
                 accepted = listener.accept() => match accepted {
-                    Ok((socket, peer)) => {
-                        let Some(permit) = self.admit(peer.ip(), &mut occupancy) else {
+                    Ok(socket) => {
+                        let peer = socket.peer();
+                        let Some(permit) = self.admit(peer, &mut occupancy) else {
                             self.reject(&socket);
                             continue;
                         };
-                        // Nagle's algorithm only delays small responses that are written at once.
-                        let _ = socket.set_nodelay(true);
-                        let ends = socket.local_addr().ok().map(|own| [peer, own]);
+                        let ends = socket.ends();
                         let connection = Connection::new(self.limits.clone(), permit, ends);
                         let connection = Arc::new(connection);
                         let (responder, tls) = (self.responder.clone(), self.tls.clone());
@@ -68,7 +63,7 @@ impl Server {
                         let task = connections.spawn(connection::serve_connection(
                             tls, builder, responder, socket, connection.clone(), stopped,
                         ));
-                        occupancy.add(peer.ip(), task, &connection);
+                        occupancy.add(peer, task, &connection);
                     }
                     Err(error) => pause_after(&error).await,
                 },
@@ -97,7 +92,7 @@ impl Server {
     }
 
     /// Refuses a connection above the limit. Writes as much of the reason as fits without blocking.
-    fn reject(&self, socket: &TcpStream) {
+    fn reject(&self, socket: &Stream) {
         self.counters.count_rejected_connection();
         if self.tls.is_some() {
             return; // A handshake would use the resources that the limit protects.

@@ -87,6 +87,7 @@ pub use rules::{
     one_off::OneOff,
     preamble::{ProfileError, ProgramCommand},
     profile::Profile,
+    users::{Organisation, UserRules},
     volumes::ImageRules,
 };
 pub(crate) use running::{ClockView, Pace, Timeline, VersionRules};

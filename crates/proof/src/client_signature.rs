@@ -208,7 +208,13 @@ pub fn signature_params_covering<'a>(
 /// Whether a signature covers a header.
 #[must_use]
 pub fn signs_header(signature: &ClientSignature, name: &str) -> bool {
-    Params::read(&signature.params).is_ok_and(|it| it.components.contains(&name))
+    signed_components(signature).is_some_and(|components| components.contains(&name))
+}
+
+/// Returns what a signature covers, or `None` if its parameters are invalid.
+#[must_use]
+pub fn signed_components(signature: &ClientSignature) -> Option<Cow<'_, [&str]>> {
+    Params::read(&signature.params).ok().map(|params| params.components)
 }
 
 /// Returns the components of a signature, if its tag forbids all other headers.

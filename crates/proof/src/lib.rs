@@ -32,6 +32,7 @@
 //! | [`saved`] | the files `request.http` and `response.http` |
 //! | [`resaved`] | the repair of these files after an editor has saved them |
 //! | [`client_signature`] | a client's RFC 9421 signature |
+//! | [`users`] | the name and the headers that an organisation signs for a person |
 //! | [`receipt`] | the soft and final receipts of layer 2 |
 //! | [`read`] | the proof of a read that was not ordered |
 //! | [`idempotency`] | the two forms of an `Idempotency-Key` |
@@ -77,6 +78,7 @@ mod text;
 pub mod tlog_proof;
 pub mod tree;
 pub mod trust;
+pub mod users;
 pub mod verify;
 
 pub use as_sent::{Tolerance, check_as_sent};

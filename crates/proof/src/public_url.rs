@@ -81,6 +81,25 @@ impl PublicUrl {
     pub fn is_host(&self, host: &str) -> bool {
         Self::new(self.is_by_tls, host).is_some_and(|host| host.authority == self.authority)
     }
+
+    /// Returns the rest of a URL that has this origin. `//HOST` matches any scheme.
+    #[must_use]
+    pub fn strip_from<'a>(&self, url: &'a str) -> Option<&'a str> {
+        let (scheme, rest) = url.split_once("//")?;
+        let is_scheme = |scheme: &str| scheme.eq_ignore_ascii_case(self.scheme());
+        let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let scheme_matches = scheme.is_empty() || scheme.strip_suffix(':').is_some_and(is_scheme);
+        (scheme_matches && self.is_host(authority)).then_some(rest)
+    }
+
+    /// Returns a URL with the origin `other` if it has this one, and otherwise as it is.
+    #[must_use]
+    pub fn replace_in(&self, url: &str, other: &Self) -> String {
+        match self.strip_from(url) {
+            Some(rest) => format!("{}://{}{rest}", other.scheme(), other.authority),
+            None => url.to_owned(),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -110,6 +129,31 @@ mod tests {
             "",
         ] {
             assert_eq!(PublicUrl::of_forwarded(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn a_url_is_translated_only_if_its_origin_matches_exactly() {
+        let from = PublicUrl::parse("https://shop.example").unwrap();
+        let to = PublicUrl::parse("http://127.0.0.1:8400").unwrap();
+        let replaced = |url: &str| from.replace_in(url, &to);
+        for origin in ["https://shop.example", "HTTPS://Shop.Example:443", "//shop.example"] {
+            for rest in ["", "/", "/a?b=https://shop.example", "?a", "#a", "//other.example"] {
+                let expected = format!("http://127.0.0.1:8400{rest}");
+                assert_eq!(replaced(&format!("{origin}{rest}")), expected);
+            }
+        }
+        for foreign in [
+            "null",
+            "http://shop.example/",
+            "https://shop.example:8443/",
+            "https://shop.example.other.example/",
+            "https://shop.example@other.example/",
+            "https://other.example/https://shop.example",
+            "/a?next=https://shop.example/",
+            "/a//shop.example/",
+        ] {
+            assert_eq!(replaced(foreign), foreign);
         }
     }
 

@@ -175,6 +175,10 @@ impl Determinism {
             check_root(spec).and_then(|()| drop_missing_mechanisms(spec, console))?;
             check_network(spec)?;
             note_if_untraced(spec.rules().has(Mechanism::Trace), console);
+            if let Some(first) = spec.users.iter().flat_map(|it| it.organisations.keys()).next() {
+                let name = format!("{first}.{}", quorate_host::DOCTOR);
+                progress::say(console, format!("all requests are those of the person {name}"));
+            }
         }
         if let Some(path) = &self.record {
             let recording =

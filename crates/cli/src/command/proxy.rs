@@ -2,10 +2,12 @@
 //!
 //! `quorate_gateway::relay` serves the clients.
 
+mod address;
 mod health;
 mod promises;
 mod public_url;
 mod reads;
+mod signing;
 mod upstream;
 
 use crate::{
@@ -13,17 +15,19 @@ use crate::{
     arguments::parse_url,
     http::TIMEOUT_PER_MEBIBYTE,
     log::LogArgument,
-    runtime::{end_signal, listen, multi_threaded},
+    runtime::{end_signal, multi_threaded},
     tolerance::ToleranceArguments,
     trust,
     wait::Wait,
 };
+use address::ListenAddress;
 use health::GatewayHealth;
 use public_url::ServiceUrl;
 use quorate_client::{Authorities, Client, Endpoint, Options, Pins};
 use quorate_gateway::{GatewayConfig, Limits, Relay};
 use quorate_proof::{ChainRules, Policy};
 use serde_json::json;
+use signing::SigningArguments;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use upstream::VerifyingUpstream;
 
@@ -38,6 +42,8 @@ const BROWSER_TIMEOUT: Duration = Duration::from_secs(300);
     quorate proxy --policy policy.txt https://a.example https://b.example\n  \
     quorate proxy --policy policy.txt --listen 127.0.0.1:9000 http://127.0.0.1:740{0,1,2,3}\n  \
     quorate proxy --policy policy.txt --wait final http://127.0.0.1:740{4,5}\n  \
+    quorate proxy --policy policy.txt --listen unix:notes.sock --sign acme.key \\\n    \
+    --user-header X-Forwarded-User https://a.example https://b.example\n  \
     curl http://127.0.0.1:8400/kv/greeting\n\n\
     Clients need no change except to use the proxy's URL instead of the service's. They\n\
     receive only verified responses, and only the parts that the proof covers. Gateways are\n\
@@ -49,11 +55,12 @@ const BROWSER_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) struct Proxy {
     #[command(flatten)]
     policy: trust::PolicyArgument,
-    /// The address on which the proxy listens
+    /// The address on which the proxy listens, or unix:PATH for a socket that only this user and
+    /// its group may use
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8400")]
-    listen: SocketAddr,
-    /// Allow a non-loopback address. The proxy has no TLS, so anyone on the network path can alter
-    /// the verified responses
+    listen: ListenAddress,
+    /// Allow a non-loopback address, or any port with --sign. The proxy has no TLS, so anyone on
+    /// the network path can alter the verified responses
     #[arg(long)]
     insecure_http: bool,
     /// Another value of `Host` (`host:port`) with which clients may reach the proxy
@@ -78,6 +85,8 @@ pub(crate) struct Proxy {
     read: Option<reads::ReadMode>,
     #[command(flatten)]
     tolerance: ToleranceArguments,
+    #[command(flatten)]
+    signing: SigningArguments,
     /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent, plus
     /// up to 120 while the service's program restarts]
     #[arg(long, value_name = "SECONDS")]
@@ -126,8 +135,8 @@ impl Proxy {
         authorities: Authorities,
         console: &Console,
     ) -> Result<(), Failure> {
-        let listener = listen(self.listen).await?;
-        let address = listener.local_addr().map_err(|error| Failure::failed("runtime", error))?;
+        let (signer, sign_on) = self.signing.read(&self.origin)?.unzip();
+        let (listener, address) = self.listen.bind().await?;
         let stop = end_signal()?;
         let url = ServiceUrl::new(&policy.origin().name, endpoints.clone(), authorities.clone());
         let deadline = self.max_time.map_or(Options::default().deadline, Duration::from_secs);
@@ -157,12 +166,17 @@ impl Proxy {
                 wait: self.wait,
                 read: self.read,
                 prefers_aggregate: self.aggregate,
+                signer,
             },
         );
-        let relay = Relay::new(&self.config(address, &policy), upstream.clone())
-            .map_err(|error| Failure::usage("proxy-setting", error))?;
+        let config = self.config(&address, &policy);
+        let relay = match sign_on {
+            Some(sign_on) => Relay::behind(sign_on, &config, upstream.clone()),
+            None => Relay::new(&config, upstream.clone()),
+        };
+        let relay = relay.map_err(|error| Failure::usage("proxy-setting", error))?;
         upstream.set_counters(relay.counters());
-        print_ready(console, address, &endpoints, &policy);
+        print_ready(console, &address, &endpoints, &policy);
         tokio::select! {
             () = relay.serve(listener, stop) => {}
             () = keep_pins(&client, &endpoints, console), if self.policy.given().is_none() => {}
@@ -170,14 +184,15 @@ impl Proxy {
         Ok(())
     }
 
-    fn config(&self, address: SocketAddr, policy: &Policy) -> GatewayConfig {
+    fn config(&self, address: &ListenAddress, policy: &Policy) -> GatewayConfig {
         let name = policy.origin().name.clone();
         let concurrency = usize::try_from(self.concurrency).unwrap_or(usize::MAX);
         let body_bytes_max = usize::try_from(self.body_max).unwrap_or(usize::MAX);
         let limits = Limits {
             body_bytes_max,
             // Stay below a gateway's limits, to leave room for the headers that the proxy adds.
-            head_bytes_max: 15 << 10,
+            // The cookies and tokens of a sign-on do not reach it.
+            head_bytes_max: if self.signing.is_given() { 60_000 } else { 15 << 10 },
             header_lines_max: 96,
             connections_max: concurrency.saturating_mul(2),
             in_flight_max: concurrency,
@@ -186,8 +201,13 @@ impl Proxy {
             in_flight_body_bytes_max: (128 << 20).max(body_bytes_max),
             ..Limits::default()
         };
+        let aliases = match address {
+            ListenAddress::Tcp(address) => aliases(*address, &name, &self.alias),
+            ListenAddress::Unix(_path) => Vec::new(),
+        };
         GatewayConfig {
-            aliases: aliases(address, &name, &self.alias),
+            aliases,
+            accepts_any_host: matches!(address, ListenAddress::Unix(_)),
             cors_origins: self.origin.clone(),
             chain: ChainRules::of_policy(policy.text()).unwrap_or_default(),
             limits,
@@ -196,11 +216,18 @@ impl Proxy {
     }
 
     fn check_listen(&self) -> Result<(), Failure> {
-        if self.listen.ip().is_loopback() || self.insecure_http {
+        let ListenAddress::Tcp(address) = self.listen else { return Ok(()) };
+        if self.signing.is_given() && !self.insecure_http {
+            let message =
+                format!("whoever can connect to {address} could act as any of your people");
+            return Err(Failure::usage("insecure-http", message).hint(
+                "use --listen unix:PATH, or pass --insecure-http if only your sign-on proxy can",
+            ));
+        }
+        if address.ip().is_loopback() || self.insecure_http {
             return Ok(());
         }
-        let message =
-            format!("{} is not a loopback address, and the proxy has no TLS", self.listen);
+        let message = format!("{address} is not a loopback address, and the proxy has no TLS");
         Err(Failure::usage("insecure-http", message)
             .hint("listen on 127.0.0.1, or pass --insecure-http if the network is trusted"))
     }
@@ -252,9 +279,10 @@ fn aliases(address: SocketAddr, name: &str, extra: &[String]) -> Vec<String> {
     hosts
 }
 
-fn print_ready(console: &Console, address: SocketAddr, gateways: &[Endpoint], policy: &Policy) {
-    let url = format!("http://{address}");
-    let metrics = format!("{url}/.well-known/quorate/proxy/metrics");
+fn print_ready(console: &Console, address: &ListenAddress, gateways: &[Endpoint], policy: &Policy) {
+    let url = address.to_string();
+    let base = if let ListenAddress::Tcp(_address) = address { &url } else { "" };
+    let metrics = format!("{base}/.well-known/quorate/proxy/metrics");
     let gateways: Vec<_> = gateways.iter().map(ToString::to_string).collect();
     if console.is_json() {
         console.json(&json!({

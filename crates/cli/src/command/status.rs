@@ -22,7 +22,7 @@ use quorate_config::AnswerRules;
 use quorate_gateway::{
     DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus, ProgramRules, Status,
 };
-use quorate_host::program::CALLS_UNDETECTED;
+use quorate_host::program::{CALLS_UNDETECTED, Profile, UserRules};
 use quorate_proof::Trust;
 use std::fmt::Write as _;
 
@@ -204,7 +204,14 @@ fn write_instance(instance: &InstanceStatus, mut line: impl FnMut(&str, String))
         line("", format!("code: {code}"));
     }
     if let Some(rules) = rules.as_ref().filter(|it| !it.agree.is_empty()) {
-        line("", format!("rules: {}", [&rules.agree[..], &rules.replace].concat().join(", ")));
+        let mut names = [&rules.agree[..], &rules.replace].concat();
+        let users = Profile::of_names(&rules.agree).unwrap_or_default().users;
+        // Its name would be one long line.
+        names.retain(|name| users.is_none() || !name.starts_with("users-"));
+        line("", format!("rules: {}", names.join(", ")));
+        for text in users.iter().flat_map(UserRules::lines) {
+            line("", format!("users: {}", crate::members::printable(&text)));
+        }
     }
     let untraced = rules.iter().filter(|it| it.lacks_trace()).map(|_| CALLS_UNDETECTED);
     for note in reason.iter().flat_map(|reason| reason.lines()).chain(untraced) {

@@ -1,12 +1,13 @@
 //! The options that make the instances of a program agree.
 
 use crate::{Console, Failure};
+use quorate_compose::read_users;
 use quorate_config::{InstanceTable, init::ProgramSpec};
 use quorate_host::{
     BodyRule, BodyRules,
-    program::{Change, Mechanism, Profile, ProfileChange, ProgramError},
+    program::{Change, Mechanism, Profile, ProfileChange, ProgramError, UserRules},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 const BODY_RULES: &str = "--replace-text or --replace-json";
 
@@ -42,6 +43,11 @@ pub(crate) struct AgreementArguments {
     /// `deploy` keeps the running version's]
     #[arg(long, value_name = "HOST:PORT", requires = "program")]
     mail: Option<String>,
+    /// A YAML file with the organisations that sign for their people, or the same as JSON text. The
+    /// program then gets no other credentials; `none` removes them [default: none; `deploy` keeps
+    /// the running version's]
+    #[arg(long, value_name = "FILE", requires = "program")]
+    pub(crate) users: Option<String>,
     /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
     /// It is for values that cannot agree, such as a duration
     #[arg(long, num_args = 3, value_names = ["ROUTE", "REGEX", "TEXT"], requires = "program")]
@@ -101,17 +107,33 @@ impl AgreementArguments {
             replace: Change::of_option(self.has_body_rules(), rules),
             own_ports: Change::of_option(!self.own_port.is_empty(), own_ports),
             mail: Change::of_option(self.mail.is_some(), mail),
+            users: self.users()?,
             ..ProfileChange::default()
         })
     }
 
+    fn users(&self) -> Result<Change<UserRules>, Failure> {
+        let Some(value) = &self.users else { return Ok(Change::Keep) };
+        if value.eq_ignore_ascii_case(ProfileChange::NONE) {
+            return Ok(Change::Remove);
+        }
+        if names_users_file(value) {
+            return read_users(Path::new(value)).map(Change::Set).map_err(super::compose::refusal);
+        }
+        let refuse =
+            |reason: String| Failure::usage("program-options", format!("--users: {reason}"));
+        let rules: UserRules = serde_json::from_str(value).map_err(|it| refuse(it.to_string()))?;
+        rules.check().map_err(refuse).and(Ok(Change::Set(rules)))
+    }
+
     /// Returns each option, and whether it is given.
-    pub(super) fn given(&self) -> [(&'static str, bool); 5] {
+    pub(super) fn given(&self) -> [(&'static str, bool); 6] {
         [
             ("--agree", !self.agree.is_empty()),
             ("--edition", self.edition.is_some()),
             ("--own-port", !self.own_port.is_empty()),
             ("--mail", self.mail.is_some()),
+            ("--users", self.users.is_some()),
             (BODY_RULES, self.has_body_rules()),
         ]
     }
@@ -120,7 +142,7 @@ impl AgreementArguments {
     pub(super) fn compare(
         &self,
         table: &InstanceTable,
-    ) -> Result<[(&'static str, bool); 5], Failure> {
+    ) -> Result<[(&'static str, bool); 6], Failure> {
         let asked = self.asked()?.named();
         let asked = asked.clone().with(asked.mechanisms, asked.replace);
         let stored = Profile::of_names(&table.agree).unwrap_or_default();
@@ -129,9 +151,15 @@ impl AgreementArguments {
             ("--edition", self.edition.is_some_and(|asked| asked != stored.edition)),
             ("--own-port", !self.own_port.is_empty() && asked.own_ports != stored.own_ports),
             ("--mail", self.mail.is_some() && asked.mail != stored.mail),
+            ("--users", self.users.is_some() && asked.users != stored.users),
             (BODY_RULES, self.has_body_rules() && asked.replace != table.replace),
         ])
     }
+}
+
+/// Whether a value of `--users` is the name of a file.
+pub(super) fn names_users_file(value: &str) -> bool {
+    !value.starts_with('{') && !value.eq_ignore_ascii_case(ProfileChange::NONE)
 }
 
 /// Leaves out the default mechanisms that this machine lacks, with a note. Named ones must exist.

@@ -3,7 +3,7 @@
 //! A key of `x-quorate` becomes an argument for the command's own parser, so each option of a
 //! program is a key too.
 
-use super::{AnswerArguments, OutboxArguments, ProgramArguments};
+use super::{AnswerArguments, OutboxArguments, ProgramArguments, agreement::names_users_file};
 use crate::{Console, Failure};
 use clap::{Arg, ArgMatches, Args as _, parser::ValueSource};
 use indicatif::ProgressBar;
@@ -122,6 +122,9 @@ fn check_option(name: &str, values: &[String]) -> Result<(), String> {
     if name == "destination" && values.iter().skip(2).step_by(3).any(names_file) {
         return Err("`policy=` names a file of this machine, so pass it as --destination".into());
     }
+    if name == "users" && values.iter().any(|value| names_users_file(value)) {
+        return Err("expected the organisations themselves, or `none`".into());
+    }
     let words = ["a service".to_owned()].into_iter().chain(words_of(option, values)?);
     let parsed = parser.clone().try_get_matches_from(words);
     parsed.map(drop).map_err(|error| cause_of(&error))
@@ -189,7 +192,7 @@ mod tests {
         let parser = parser();
         let keys = Vec::from_iter(parser.get_arguments().filter(is_key).filter_map(Arg::get_long));
         let expected = "checkpoint-entries dump-entries ready-output start-wait-ms start-time \
-            call-timeout read-route agree edition own-port mail replace-text replace-json \
+            call-timeout read-route agree edition own-port mail users replace-text replace-json \
             canonical-json volatile-field request-field response-field outbox destination";
         assert_eq!(keys.join(" "), expected);
     }
@@ -207,6 +210,7 @@ mod tests {
             ("env-file", "/etc/shadow", "the keys at the top"),
             ("destination", "a http://a policy=/etc/shadow", "names a file"),
             ("destination", "--outbox --canonical-json --x", "required"),
+            ("users", "/etc/shadow", "organisations themselves"),
             ("replace-json", "/a /b", "lists of 3"),
             ("start-time", "soon", "invalid value 'soon'"),
             ("start-time", "1 2", "multiple times"),

@@ -18,6 +18,7 @@ mod rehearsals;
 mod restarts;
 mod ticks;
 mod updates;
+mod users;
 
 use crate::{
     binary::{Run, User},

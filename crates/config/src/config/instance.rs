@@ -12,6 +12,7 @@ use quorate_host::{
         Saving, SecretFolders,
     },
 };
+use quorate_proof::RequestRules;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -390,6 +391,8 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     if !file.layer2.is_empty() {
         rules.check_layer2().map_err(|reason| invalid("copy.agree", "..", reason))?;
     }
+    let requests = if file.request_rules.is_some() { RequestRules::V1 } else { RequestRules::None };
+    rules.check_requests(requests).map_err(|reason| invalid("copy.agree", "..", reason))?;
     if file.groups.is_some() {
         rules.check_group().map_err(|reason| invalid("copy.agree", "..", reason))?;
     }

@@ -14,6 +14,7 @@ use super::{
     foreign_text, git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
     timed::Transport,
+    users::{Head, Users},
 };
 use crate::{
     LaterEpochs, json,
@@ -29,6 +30,7 @@ use quorate_proof::{
     public_url::FORWARDED,
 };
 use quorate_replica::ticks::{self, is_tick};
+use quorate_system::locked;
 use quorate_types::{Call, Request, Response};
 use std::time::Duration;
 use thiserror::Error;
@@ -155,6 +157,8 @@ pub struct ServiceInstance {
     /// Whether the program has ended while the last tick was announced.
     has_ended: bool,
     last_refusal: String,
+    /// Whether its requests come from the doctor, who has no organisation's key.
+    is_doctors: bool,
 }
 
 impl ServiceInstance {
@@ -173,7 +177,14 @@ impl ServiceInstance {
             version: VersionRules::default(),
             has_ended: false,
             last_refusal: String::new(),
+            is_doctors: false,
         }
+    }
+
+    /// Creates the doctor's client. Under `users`, each of its requests is a person's.
+    #[must_use]
+    pub fn of_doctor(address: impl Into<InstanceAddress>, rules: CallRules) -> Self {
+        Self { is_doctors: true, ..Self::new(address, rules) }
     }
 
     /// Returns another client for the same instance.
@@ -189,6 +200,7 @@ impl ServiceInstance {
             version: program.version_rules(),
             has_ended: false,
             last_refusal: String::new(),
+            is_doctors: false,
         }
     }
 
@@ -243,7 +255,45 @@ impl ServiceInstance {
             let detail = "the path is the replica's own way to its instance of the service";
             return Ok(Response::problem(403, "copy-own-path", detail));
         }
-        let Some(message) = self.build_request(call) else {
+        let head =
+            Head { url: self.rules.client_url(call), headers: (&call.request.fields).into() };
+        match self.version.users.clone() {
+            Some(users) => self.call_as_sender(&users, call, head, timeout).await,
+            None => self.exchange(call, &head, timeout).await,
+        }
+    }
+
+    /// Calls a program with the rule `users`, unless the request has no sender that it takes.
+    async fn call_as_sender(
+        &mut self,
+        users: &Users,
+        call: &Call,
+        head: Head<'_>,
+        timeout: Duration,
+    ) -> Result<Response, NoAnswer> {
+        let sender = match (&head.url, users.sender_of(&call.request)) {
+            (Some(url), _) if self.is_doctors => users.doctor(&call.request, url.clone()),
+            (_, Ok(sender)) => sender,
+            (_, Err(refusal)) => return Ok(refusal),
+        };
+        let head = users.filter(&sender, head, &locked(&self.version.cookies));
+        let mut response = self.exchange(call, &head, timeout).await?;
+        users.finish(&sender, &mut response);
+        // Nobody compares the headers of a response that is too long, so they may differ.
+        if response.body.len() <= self.rules.body_max {
+            sender.note_cookies(&response, &mut locked(&self.version.cookies));
+        }
+        Ok(response)
+    }
+
+    /// Sends a request with this head, and returns the covered parts of its response.
+    async fn exchange(
+        &mut self,
+        call: &Call,
+        head: &Head<'_>,
+        timeout: Duration,
+    ) -> Result<Response, NoAnswer> {
+        let Some(message) = self.build_request(call, head) else {
             let detail = "the request cannot be written in HTTP/1.1 to the service's copies";
             return Ok(Response::problem(400, "copy-request-unwritable", detail));
         };
@@ -441,10 +491,13 @@ impl ServiceInstance {
     }
 
     /// Builds the request that the instance sees. Returns `None` if HTTP/1.1 cannot carry it.
-    fn build_request(&self, call: &Call) -> Option<http::Request<Full<Bytes>>> {
-        let Request { method, path, query, fields, body, .. } = &*call.request;
+    fn build_request(
+        &self,
+        call: &Call,
+        Head { url, headers: fields }: &Head<'_>,
+    ) -> Option<http::Request<Full<Bytes>>> {
+        let Request { method, path, query, body, .. } = &*call.request;
         let target = if query == "?" { path.clone() } else { format!("{path}{query}") };
-        let url = self.rules.client_url(call);
         let host = url.as_ref().map_or(&self.rules.authority, |url| &url.authority);
         let mut builder = http::Request::builder()
             .method(method.as_str())
@@ -467,7 +520,7 @@ impl ServiceInstance {
         if !forwarded.is_empty() {
             builder = builder.header(header::FORWARDED, forwarded.join(";"));
         }
-        if let Some(url) = &url {
+        if let Some(url) = url {
             builder = builder
                 .header("x-forwarded-host", url.authority.as_str())
                 .header("x-forwarded-port", url.port())

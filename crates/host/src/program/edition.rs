@@ -205,8 +205,8 @@ table! {
     lets_files_be_kept: Edition(5),
     /// Whether an image loads the library for OpenSSL, whatever its `LD_PRELOAD` says.
     keeps_libraries: Edition(5),
-    /// Whether a worker keeps the files that it creates at its start.
-    carries_files: Edition(5),
+    /// Whether its state holds files of the replica: those of workers, and the cookies of `users`.
+    has_own_files: Edition(5),
 }
 
 impl Behaviour {

@@ -11,4 +11,5 @@ pub(super) mod one_off;
 pub(super) mod preamble;
 pub(crate) mod profile;
 pub(super) mod user;
+pub(crate) mod users;
 pub(super) mod volumes;

@@ -8,6 +8,7 @@ mod jobs;
 mod mailbox;
 pub(super) mod one_off;
 pub(super) mod output;
+mod own_state;
 mod part;
 mod port_watch;
 mod reachable;
@@ -23,7 +24,7 @@ pub(crate) use timeline::{ClockView, Pace, Timeline};
 pub(crate) use version_rules::VersionRules;
 
 use super::{
-    InstanceAddress, Mechanism, Notice, Profile, ProgramError, ProgramPlan,
+    InstanceAddress, Mechanism, Notice, Profile, ProgramError, ProgramPlan, UserRules,
     address::AddressSearch,
     files::{self, file_times::FileTimes},
     messages::GuardMessage,
@@ -31,14 +32,16 @@ use super::{
     versions::{
         ProgramVersions,
         image::{
-            carried::CarriedFiles,
             changes::Overlay,
             further::{UsedFolders, remove_others},
             shared,
         },
     },
 };
-use crate::agreed::{self, AgreedValues};
+use crate::{
+    agreed::{self, AgreedValues},
+    call::users::Users,
+};
 use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart, RunningPart};
@@ -46,8 +49,7 @@ use quorate_types::{Digest, UnixMillis};
 use settling::Settler;
 use std::{
     fmt::Display,
-    io,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 use timeline::with_timers;
 use tokio::{
@@ -237,7 +239,8 @@ impl Program {
     async fn launch_parts(&mut self, mut parts: Vec<Part>) -> Result<u16, ProgramError> {
         let rules = self.plan.rules();
         let secret = self.plan.agreed.as_ref().map(AgreedValues::secret).transpose()?;
-        let version_rules = VersionRules::of(rules, secret.clone())
+        let cookies = own_state::read_cookies(&self.plan)?;
+        let version_rules = VersionRules::of(rules, secret.clone(), cookies)
             .map_err(|reason| self.plan.start_error(&reason))?;
         self.wiring = Wiring::start(&self.plan, &parts).await?;
         self.mailbox = self.wiring.mail_file.take().map(|file| Mailbox::new(file, secret));
@@ -473,6 +476,17 @@ impl Program {
         self.running.as_ref().map(|running| running.version_rules.clone()).unwrap_or_default()
     }
 
+    /// Lets a started program of a rehearsal take the requests that were logged under `logged`.
+    /// Under other keys, or without any, they would be refused, which looks like lost data.
+    pub(crate) fn take_users_of(&mut self, logged: &Profile) {
+        let Some(running) = &mut self.running else { return };
+        let users = logged.users.clone().map(|logged| match self.plan.rules().users.clone() {
+            Some(own) => UserRules { header: own.header, base_url: own.base_url, ..logged },
+            None => logged,
+        });
+        running.version_rules.users = users.map(|rules| Users::new(rules).into());
+    }
+
     pub(crate) fn plan(&self) -> &ProgramPlan {
         &self.plan
     }
@@ -549,7 +563,8 @@ impl Program {
             of_further = (Stopped::Lost, lost.to_string());
         }
         self.wiring.stop().await;
-        if let Err(error) = self.save_own_files(UNIX_EPOCH + Duration::from_millis(time.0)) {
+        let saved = own_state::save(&self.plan, &self.further, &running.version_rules, time);
+        if let Err(error) = saved {
             of_further = (Stopped::Lost, format!("the state cannot be completed: {error}"));
         }
         self.forget();
@@ -559,15 +574,6 @@ impl Program {
         } else {
             of_own
         }
-    }
-
-    /// Adds what the replica keeps in the state, once all processes have ended.
-    fn save_own_files(&self, time: SystemTime) -> io::Result<()> {
-        if !self.plan.behaviour().carries_files {
-            return Ok(());
-        }
-        let workers = self.further.parts().iter().filter_map(|part| part.worker_files.as_ref());
-        CarriedFiles::save(&self.plan.home, workers, time)
     }
 
     fn forget(&mut self) {

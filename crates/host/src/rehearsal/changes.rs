@@ -107,14 +107,15 @@ fn check_whole(listing: Listing) -> Result<Listing, String> {
 
 /// Returns a hash of the names, sizes and times of the program's files in a state.
 fn fingerprint(home: &Path) -> u64 {
-    let of_replica = Vec::from_iter(OwnFile::paths(home));
+    let work = home.join(ROOTS[0]);
     let mut sum = 0_u64;
     let mut folders = Vec::from(ROOTS.map(|root| home.join(root)));
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let path = entry.path();
-            let is_local =
-                is_cache(&entry.file_name()) || has_pid_name(&path) || of_replica.contains(&path);
+            let is_local = is_cache(&entry.file_name())
+                || has_pid_name(&path)
+                || path.strip_prefix(&work).is_ok_and(OwnFile::is_at);
             let Some(file) = entry.metadata().ok().filter(|_file| !is_local) else { continue };
             let mut hasher = DefaultHasher::new();
             path.hash(&mut hasher);

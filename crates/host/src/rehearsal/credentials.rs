@@ -2,7 +2,8 @@
 
 use super::values::values;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_types::{Exchange, Request, Response};
+use quorate_proof::users::SIGNED_USER;
+use quorate_types::{Exchange, PublicKey, Request, Response};
 use std::collections::BTreeSet;
 
 /// Parts of the names of headers and fields that carry a token.
@@ -28,6 +29,8 @@ pub(super) enum Credential {
     Token(String),
     /// Likewise, but it only guards a form, and identifies nobody.
     FormToken(String),
+    /// The key of an organisation, and the name for which it has signed.
+    Person(PublicKey, String),
 }
 
 impl Credential {
@@ -40,15 +43,15 @@ impl Credential {
             Self::Token(token) | Self::FormToken(token) => {
                 texts_of(response).any(|text| text.contains(token))
             }
+            Self::Person(..) => false,
         };
         is_in_response && !self.is_sent_by(request)
     }
 
     fn is_sent_by(&self, request: &Request) -> bool {
-        let (Self::Cookie { value, .. } | Self::Token(value) | Self::FormToken(value)) = self;
         match self {
-            Self::Cookie { .. } => credentials(request).contains(self),
-            _ => {
+            Self::Cookie { .. } | Self::Person(..) => credentials(request).contains(self),
+            Self::Token(value) | Self::FormToken(value) => {
                 request.fields.iter().any(|(_name, header)| header.contains(value))
                     || credentials(request).contains(self)
                     || values(request).iter().any(|field| field.text.contains(value))
@@ -65,7 +68,9 @@ pub(super) fn credentials(request: &Request) -> BTreeSet<Credential> {
     let in_headers = headers.filter_map(|(name, value)| token(name, value.rsplit(' ').next()?));
     let in_fields = values(request).into_iter().filter_map(|field| token(&field.name, &field.text));
     let tokens = in_headers.chain(in_fields).flat_map(with_parts);
-    cookies.chain(tokens).take(CREDENTIALS_MAX).collect()
+    let signed = request.signature.as_ref().zip(request.field(SIGNED_USER));
+    let person = signed.map(|(signature, name)| Credential::Person(signature.key, name.into()));
+    person.into_iter().chain(cookies).chain(tokens).take(CREDENTIALS_MAX).collect()
 }
 
 /// Adds the tokens that one wraps, as the scheme `Basic` wraps `NAME:TOKEN`.

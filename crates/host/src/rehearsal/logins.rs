@@ -197,6 +197,7 @@ impl NewCredentials {
                     let Some(new) = find_replacement(old, logged, response) else { return false };
                     self.tokens.insert(old.clone(), new.to_owned());
                 }
+                Credential::Person(..) => {}
             }
         }
         response.status == logged.status

@@ -14,6 +14,7 @@ use crate::{
         Notice, OUTSIDE_CALL, Program, ProgramError, ProgramPlan, ScriptFailure,
         sandbox::{NOT_CONFINED, stop::Stopped},
         states::{ScratchFiles, StartPoint},
+        versions::ProgramVersions,
     },
     status::{first_instance::ReplayLessons, state_loss::StateLoss},
     switching::saving::try_stop,
@@ -251,6 +252,8 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         let started = async { program.wait_until_started(launched?).await }.await;
         // The running version has started in time before, so then only the machine is slow.
         let address = started.map_err(|error| blame(&error, self.is_new_version, &program))?;
+        let logged = ProgramVersions::beside(&self.plan.home).rules_of(&self.old);
+        program.take_users_of(&logged.ok_or_else(|| doubt("a version is missing"))?);
         let client = ServiceInstance::new(address, self.rules.clone());
         self.folders = Some(InstanceFiles::of(program.plan(), self.discarded).map_err(doubt)?);
         self.running = Some(Running { program, client, deadline, time: self.time, baseline: None });

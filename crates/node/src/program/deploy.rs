@@ -414,9 +414,11 @@ impl Node {
             return Err(Refusal::new(403, "deploy-not-signed", detail));
         }
         check_form(new, !self.config.layer2().is_empty())?;
+        let rules = ProfileChange::split(&new.run).unwrap_or_default().0.named();
+        let malformed = |reason| Refusal::new(400, "deploy-malformed", reason);
+        rules.check_requests(self.config.request_rules()).map_err(malformed)?;
         if self.config.policy().group().is_some() {
-            let rules = ProfileChange::split(&new.run).unwrap_or_default().0.named();
-            rules.check_group().map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
+            rules.check_group().map_err(malformed)?;
         }
         Ok(plan)
     }

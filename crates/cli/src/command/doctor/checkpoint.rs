@@ -356,7 +356,7 @@ impl Run {
         restarts: &BTreeSet<usize>,
     ) -> Result<(), InstanceProblem> {
         let address = launcher.starts.watch(&self.home, program.restart()).await?;
-        let mut client = ServiceInstance::new(address, rules.clone());
+        let mut client = ServiceInstance::of_doctor(address, rules.clone());
         for (at, call) in calls.iter().enumerate() {
             pause_before(calls, at).await;
             if let Some(process) = program.process() {
@@ -372,7 +372,7 @@ impl Run {
                 self.files = program.pack_and_unpack()?;
                 self.kept = program.kept_folder().unwrap_or_default();
                 let address = launcher.starts.watch(&self.home, program.restart()).await?;
-                client = ServiceInstance::new(address, rules.clone());
+                client = ServiceInstance::of_doctor(address, rules.clone());
             }
         }
         if let Some(process) = program.process() {

@@ -3,7 +3,7 @@
 use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
 use quorate_host::{
     CallRules,
-    program::{DumpRules, ProfileChange, quote_for_shell},
+    program::{DumpRules, ProfileChange, UserRules, quote_for_shell},
 };
 
 /// An option, and its value if it is needed.
@@ -29,7 +29,7 @@ pub(super) fn single_values(spec: &ProgramSpec) -> [Setting; 8] {
 }
 
 /// Returns the options that name the program.
-fn sources(spec: &ProgramSpec) -> [Setting; 7] {
+fn sources(spec: &ProgramSpec) -> [Setting; 8] {
     let current = std::env::current_dir().unwrap_or_default();
     let files =
         spec.files.as_ref().map(|it| it.strip_prefix(current).unwrap_or(it).display().to_string());
@@ -50,6 +50,7 @@ fn sources(spec: &ProgramSpec) -> [Setting; 7] {
         ),
         ("--user", spec.image.as_ref().and_then(|image| image.rules.user.clone())),
         ("--env-file", spec.env_file.as_ref().map(|file| file.path.display().to_string())),
+        ("--users", spec.users.as_ref().map(UserRules::to_json)),
     ]
 }
 

@@ -276,7 +276,7 @@ impl Launcher {
             }
         };
         let mut instance = Instance {
-            client: ServiceInstance::new(address.clone(), settings.rules.clone()),
+            client: ServiceInstance::of_doctor(address.clone(), settings.rules.clone()),
             seen: Observations::default(),
             has_served: false,
             port: address.port().unwrap_or(0),

@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_client::{
     Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, ProvenRead, ReadAnswer,
-    SendError, Unanswered,
+    RequestSigner, SendError, Unanswered,
     receipt::{NOT_FINAL, NOT_LEADING},
 };
 use quorate_gateway::{
@@ -25,6 +25,7 @@ use quorate_proof::{
     client_signature::{complete_components, signs_header},
     read::READ,
     receipt::{FinalReceipt, ReceiptError, verify_final},
+    users::SIGNED_USER,
 };
 use quorate_types::{Refusal, Request};
 use std::{
@@ -42,6 +43,8 @@ pub(super) struct VerifyingUpstream(Arc<Inner>);
 
 struct Inner {
     client: Client,
+    /// It sends the requests that name a person.
+    signing_client: Option<Client>,
     /// The extra time for all attempts at a request, per MiB of its body.
     per_mebibyte: Duration,
     url: ServiceUrl,
@@ -64,6 +67,8 @@ pub(super) struct UpstreamOptions {
     pub(super) wait: Wait,
     pub(super) read: Option<ReadMode>,
     pub(super) prefers_aggregate: bool,
+    /// The organisation's key, behind its sign-on proxy.
+    pub(super) signer: Option<RequestSigner>,
 }
 
 impl VerifyingUpstream {
@@ -74,10 +79,12 @@ impl VerifyingUpstream {
         url: ServiceUrl,
         options: UpstreamOptions,
     ) -> Self {
-        let UpstreamOptions { follow_up_time, max_age_s, wait, read, prefers_aggregate } = options;
+        let UpstreamOptions { follow_up_time, max_age_s, wait, read, prefers_aggregate, signer } =
+            options;
         let counters = OnceLock::new();
         let promises = Promises::default();
         Self(Arc::new(Inner {
+            signing_client: signer.map(|signer| client.clone().signing_as(signer)),
             client,
             per_mebibyte,
             url,
@@ -167,14 +174,16 @@ impl Inner {
         let fields = request.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let is_browser = request.signature.is_none() && is_browser_request(fields);
         let follow_up_time = if is_browser { self.follow_up_time } else { Duration::ZERO };
+        let is_person = request.field(SIGNED_USER).is_some();
+        let client = self.signing_client.as_ref().filter(|_| is_person).unwrap_or(&self.client);
         let call = call(request, &policy.origin().name, self.wait, form);
         let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let extended = (mebibytes > 0 || is_browser).then(|| {
-            let client = self.client.clone().following_up_for(follow_up_time);
+            let client = client.clone().following_up_for(follow_up_time);
             client.allowing_longer(self.per_mebibyte * mebibytes)
         });
-        let client = extended.as_ref().unwrap_or(&self.client);
+        let client = extended.as_ref().unwrap_or(client);
         let asked = self.reads.as_ref().map(|it| it.kind(&self.client, &call));
         // A read's proof cannot be linked.
         let unasked = (is_browser && form != Some("proof=link")).then_some(ReadKind::Current);

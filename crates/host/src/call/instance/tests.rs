@@ -262,7 +262,7 @@ async fn exchange_in(edition: u8, secret: Option<u8>) -> (String, Response) {
     let rules = crate::program::Profile { edition, ..crate::program::Profile::NEWEST };
     let secret =
         secret.map(|byte| crate::agreed::ProgramSecret { secret: [byte; 32], hash_seed: 0 });
-    instance.version = VersionRules::of(&rules, secret).unwrap();
+    instance.version = VersionRules::of(&rules, secret, Default::default()).unwrap();
     let response = instance.call(&call("GET", "/", "")).await.unwrap();
     (fake.received.lock().unwrap().requests[0].clone(), response)
 }

@@ -6,6 +6,7 @@ use super::{
     one_off::OneOff,
     preamble::{self, ProfileError, is_default},
     profile::Profile,
+    users::UserRules,
 };
 use crate::{
     BodyRule,
@@ -134,6 +135,9 @@ pub struct ProfileChange {
     /// The program's mail server.
     #[serde(skip_serializing_if = "is_default")]
     pub mail: Change<String>,
+    /// Replaces all organisations and their keys.
+    #[serde(skip_serializing_if = "is_default")]
+    pub users: Change<UserRules>,
     /// Has no effect. Only a copy of the running version changes it.
     #[serde(skip_serializing_if = "is_default")]
     pub again: Option<bool>,
@@ -181,7 +185,7 @@ impl ProfileChange {
             (2, named.root.is_some()),
             (3, named.env_file.is_some() || named.image.is_some()),
             (4, has_user || has_databases || named.has(Mechanism::Settle)),
-            (5, named.bundle.is_some() || named.mail.is_some()),
+            (5, named.bundle.is_some() || named.mail.is_some() || named.users.is_some()),
         ];
         match needs.into_iter().rfind(|(_edition, is_needed)| *is_needed) {
             Some((edition, _)) => Self { folder: true, edition: self.edition.max(edition), ..self },
@@ -202,6 +206,7 @@ impl ProfileChange {
             env_file: change.env_file.apply(last.env_file),
             bundle: change.bundle,
             mail: change.mail.apply(last.mail),
+            users: change.users.apply(last.users),
             ..last
         }
     }

@@ -18,6 +18,8 @@ const VOLUME_PREFIX: &str = "volume-";
 const USER_PREFIX: &str = "user-";
 const HOST_PREFIX: &str = "host-";
 const MAIL_PREFIX: &str = "mail-";
+/// The rules follow as JSON.
+const USERS_PREFIX: &str = "users-";
 const EDITION_PREFIX: &str = "edition-";
 
 impl Profile {
@@ -54,6 +56,10 @@ impl Profile {
                 }
                 other if other.starts_with(MAIL_PREFIX) => {
                     rules.mail = Some(other[MAIL_PREFIX.len()..].to_owned())
+                }
+                other if other.starts_with(USERS_PREFIX) => {
+                    let users = serde_json::from_str(&name[USERS_PREFIX.len()..]);
+                    rules.users = Some(users.map_err(|_| ProfileError(name.clone()))?);
                 }
                 IMAGE => _ = rules.image.get_or_insert_default(),
                 other if other.starts_with(SERVICE_PORT_PREFIX) => {
@@ -111,6 +117,7 @@ impl Profile {
         let further = self.with.iter().flat_map(FurtherImage::names);
         let inputs = root.chain(image).chain(env_file).chain(bundle).chain(further).chain(dump);
         let mail = self.mail.iter().map(|server| format!("{MAIL_PREFIX}{server}"));
-        plain.chain(edition).chain(ports).chain(inputs).chain(mail).collect()
+        let users = self.users.iter().map(|users| format!("{USERS_PREFIX}{}", users.to_json()));
+        plain.chain(edition).chain(ports).chain(inputs).chain(mail).chain(users).collect()
     }
 }

@@ -10,6 +10,7 @@ use super::{
     mechanism::AGREED_PORT,
     one_off::OneOff,
     preamble::{self, ProfileError, is_default},
+    users::UserRules,
 };
 use crate::{
     BodyRule,
@@ -75,6 +76,9 @@ pub struct Profile {
     /// The `HOST:PORT` at which Quorate takes the program's mail.
     #[serde(skip_serializing_if = "is_default")]
     pub mail: Option<String>,
+    /// The organisations that sign for their people. Without them, every request passes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub users: Option<UserRules>,
     /// Gives the same program another hash, so that deploying it is a checkpoint.
     #[serde(skip_serializing_if = "is_default")]
     pub again: Option<bool>,
@@ -101,6 +105,7 @@ impl Profile {
         with: Vec::new(),
         dump: None,
         mail: None,
+        users: None,
         again: None,
         once: None,
     };
@@ -148,10 +153,10 @@ impl Profile {
         parse_digest(self.bundle.as_ref()?)
     }
 
-    /// Whether the folder `quorate` of its state holds the data of further images or of services.
+    /// Whether the folder `quorate` of its state holds further images, services or cookies.
     #[must_use]
     pub fn has_further_folder(&self) -> bool {
-        !self.with.is_empty() || self.bundle.is_some()
+        !self.with.is_empty() || self.bundle.is_some() || self.users.is_some()
     }
 
     /// Returns the hashes of the version's dump scripts.
@@ -179,6 +184,7 @@ impl Profile {
         }
         self.check_bundle()?;
         self.check_mail()?;
+        self.check_users()?;
         self.check_inputs()?;
         self.image.iter().try_for_each(ImageRules::check)?;
         self.check_further()?;
@@ -254,6 +260,9 @@ impl Profile {
     pub fn check_layer2(&self) -> Result<(), &'static str> {
         if self.bundle.is_some() {
             return Err("layer 2 takes no Compose file; use --image");
+        }
+        if self.users.is_some() {
+            return Err("layer 2 takes no `users`");
         }
         if self.dump.is_some() || !self.with.is_empty() {
             return Err("layer 2 takes neither --dump nor --with");

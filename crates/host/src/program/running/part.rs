@@ -184,7 +184,7 @@ impl Part {
     /// Returns `None` unless it is a worker that keeps the files of its start.
     fn worker_files(&self) -> Option<WorkerFiles> {
         let is_worker = self.is_further() && self.exposed.is_empty() && !self.runs_once();
-        if !is_worker || !self.plan.behaviour().carries_files {
+        if !is_worker || !self.plan.behaviour().has_own_files {
             return None;
         }
         let id = self.plan.rules().root_hash()?;
@@ -248,7 +248,7 @@ impl Part {
                 .map_err(FilesError::at(&plan.home))?;
         } else if self.is_further() {
             further::create_folders(&self.program_home, &self.name, plan.start_time())?;
-        } else if !plan.rules().with.is_empty() {
+        } else if !plan.rules().with.is_empty() || plan.rules().users.is_some() {
             further::create_parent(&self.program_home, plan.start_time())?;
         }
         if let Some(image) = &mut self.image {

@@ -3,11 +3,15 @@
 use crate::{
     BodyRules,
     agreed::ProgramSecret,
+    call::{cookies::CookieTable, users::Users},
     program::{Mechanism, Profile, edition::Behaviour},
 };
 use quorate_proof::sha256;
 use quorate_types::Digest;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
 /// The rules of a version for requests and responses. The default is that of a service by URL.
 #[derive(Clone, Debug, Default)]
@@ -17,17 +21,26 @@ pub(crate) struct VersionRules {
     pub(crate) behaviour: Behaviour,
     /// Whether a tick only moves the program's clock.
     pub(crate) has_ticks: bool,
+    pub(crate) users: Option<Arc<Users>>,
+    /// All clients of one start share it.
+    pub(crate) cookies: Arc<Mutex<CookieTable>>,
     secret: Option<ProgramSecret>,
 }
 
 impl VersionRules {
     /// `secret` is that of the instance's start. A replay has it too, unlike the newest epoch's.
-    pub(crate) fn of(rules: &Profile, secret: Option<ProgramSecret>) -> Result<Self, String> {
+    pub(crate) fn of(
+        rules: &Profile,
+        secret: Option<ProgramSecret>,
+        cookies: CookieTable,
+    ) -> Result<Self, String> {
         Ok(Self {
             body: BodyRules::new(&rules.replace)?,
             volatile: Arc::new(rules.volatile.clone()),
             behaviour: rules.behaviour(),
             has_ticks: rules.behaviour().makes_up_turns && rules.has(Mechanism::Timers),
+            users: rules.users.clone().map(|rules| Users::new(rules).into()),
+            cookies: Mutex::new(cookies).into(),
             secret,
         })
     }

@@ -149,6 +149,7 @@ pub(super) fn find_missing(
         all = vary(&all, &known, |rules| &mut rules.dump);
         all = vary(&all, &known, |rules| &mut rules.mail);
         all.retain(|rules| rules.check().is_ok());
+        all = vary(&all, &known, |rules| &mut rules.users);
         for again in AGAIN {
             for command in all.iter().map(|rules| Profile { again, ..rules.clone() }.join(line)) {
                 if missing.contains(&&hash_version(&command, &files)?) {

@@ -8,7 +8,7 @@ use super::{
     folders::{ProgramFolders, Walk, with_suffix},
 };
 use crate::program::{
-    ImageRules, ProgramPlan,
+    ImageRules, OwnFile, ProgramPlan,
     files::{self, ROOTS},
     image_parts::FURTHER_FOLDER,
     rules::mechanism::AGREED_HOME,
@@ -50,7 +50,7 @@ pub(super) fn stranded_by(
 ) -> DataPaths {
     let mut stranded = DataPaths::default();
     for name in folders.beginning_with(Vec::new()) {
-        let was_visible = writer.is_none_or(|writer| is_in_volume(writer, name));
+        let was_visible = writer.map_or(!OwnFile::is_at(name), |writer| is_in_volume(writer, name));
         if was_visible && !is_in_volume(new, name) && !folders.is_unchanged(name) {
             stranded.add(name, highest_outside(new, name));
         }

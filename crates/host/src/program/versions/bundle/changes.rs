@@ -1,7 +1,7 @@
 //! Tells an operator what a version with a bundle changes, without any value that may be secret.
 
 use super::{Bundle, FileTree, Mount, ProgramVersions, Service};
-use crate::program::{FilesError, Profile};
+use crate::program::{FilesError, Profile, UserRules};
 use quorate_types::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -196,7 +196,7 @@ impl ProgramVersions {
         rules[0].env_file != rules[1].env_file || old != new
     }
 
-    /// Returns what a stored version changes, if it has a bundle. `configured` is the interval of
+    /// Returns what a stored version changes in its users, and in its bundle. `configured` is the interval of
     /// checkpoints for a version that names none.
     pub fn changes(
         &self,
@@ -207,13 +207,17 @@ impl ProgramVersions {
             checkpoint_entries: self.interval_of(version, configured),
             ..self.rules_of(version).unwrap_or_default()
         });
-        let Some(bundle) = self.bundle_of(&rules)? else { return Ok(VersionChanges::default()) };
+        let of_users = UserRules::changes(old_rules.users.as_ref(), rules.users.as_ref());
+        let Some(bundle) = self.bundle_of(&rules)? else {
+            return Ok(VersionChanges { lines: of_users, ..VersionChanges::default() });
+        };
         // A deployment may have to replace a version whose bundle is lost.
         let old_bundle = self.bundle_of(&old_rules).unwrap_or_default();
         let mut changes = VersionChanges::between(
             &Side { rules: &old_rules, bundle: old_bundle.as_ref() },
             &Side { rules: &rules, bundle: Some(&bundle) },
         );
+        changes.lines.extend(of_users);
         // Without a bundle, all images had the same variables.
         if let Some(Ok(old)) = old_rules.env_file_hash().map(|hash| self.read_env_file(&hash)) {
             for service in old_rules.with.iter().filter_map(|image| bundle.service(&image.name)) {

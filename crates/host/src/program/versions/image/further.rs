@@ -5,6 +5,7 @@
 //! HOME/work/quorate/.volumes/    the volumes of a bundle's services
 //! HOME/work/quorate/.images      marks that folder as the replica's
 //! HOME/work/quorate/.workers     what the workers have created at their starts
+//! HOME/work/quorate/.cookies     to whom the program has given its cookies
 //! HOME/with/NAME/                its private folder, whose `work` is a link to the first
 //! ```
 //!
@@ -32,7 +33,7 @@ use std::{
     time::SystemTime,
 };
 
-const MARK: &str = ".images";
+pub(super) const MARK: &str = ".images";
 
 /// How a further image starts.
 #[derive(Debug)]
@@ -164,7 +165,7 @@ fn no_command(name: &str) -> FilesError {
 
 pub(crate) fn folder_is_taken() -> FilesError {
     FilesError::Options(format!(
-        "--with needs the folder `{FURTHER_FOLDER}` in the state, but the program has shipped or \
+        "--with and `users` need the folder `{FURTHER_FOLDER}` in the state, but the program has shipped or \
          written that; rename it first"
     ))
 }
@@ -205,12 +206,13 @@ pub(crate) struct UsedFolders {
     images: Vec<String>,
     /// `None` without a bundle.
     volumes: Option<BTreeSet<String>>,
+    has_users: bool,
 }
 
 impl UsedFolders {
     pub(crate) fn of(rules: &Profile, bundle: Option<&Bundle>) -> Self {
         let volumes = bundle.map(|all| all.volumes().into_iter().map(str::to_owned).collect());
-        Self { images: rules.further_names(), volumes }
+        Self { images: rules.further_names(), volumes, has_users: rules.users.is_some() }
     }
 
     /// Like [`Self::of`], with the folders that the version's start may take over.
@@ -229,7 +231,7 @@ impl UsedFolders {
 /// Deletes the states of all other images, and all other volumes. Whatever changes gets `time`.
 pub(crate) fn remove_others(
     home: &Path,
-    UsedFolders { images, volumes }: &UsedFolders,
+    UsedFolders { images, volumes, has_users }: &UsedFolders,
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
     let folder = files::work(home).join(FURTHER_FOLDER);
@@ -251,13 +253,12 @@ pub(crate) fn remove_others(
         io::Result::Ok(())
     };
     let remove_all = || {
-        if images.is_empty() && volumes.is_none() {
+        if images.is_empty() && volumes.is_none() && !has_users {
             files::restore_permissions(&folder, 0o700);
             return remove(&folder);
         }
         keep_only(&folder, &|name| {
-            name == MARK
-                || OwnFile::has_name(name)
+            OwnFile::is_at(&folder_of(name))
                 || name == VOLUMES_FOLDER && volumes.is_some()
                 || images.iter().any(|image| image == name)
         })?;
@@ -364,7 +365,7 @@ mod tests {
             create_folders(home.path(), name, None).unwrap();
             fs::write(home.path().join("with").join(name).join("work/rows"), name).unwrap();
         }
-        let used = UsedFolders { images: vec!["db".to_owned()], volumes: None };
+        let used = UsedFolders { images: vec!["db".to_owned()], ..UsedFolders::default() };
         remove_others(home.path(), &used, None).unwrap();
         let left = files::list_files(&files::work(home.path())).unwrap();
         assert!(left.len() == 2 && left.contains(&"quorate/db/rows".into()), "{left:?}");

@@ -3,7 +3,7 @@
 //! It writes them once all processes have ended. A program without an image can reach their folder,
 //! so no link is followed.
 
-use super::further::{create_parent, is_marked};
+use super::further::{MARK, create_parent, is_marked};
 use crate::program::{files, image_parts::FURTHER_FOLDER};
 use quorate_system::files::ignore_not_found;
 use std::{
@@ -19,26 +19,26 @@ use std::{
 pub(crate) enum OwnFile {
     /// What workers have created at their starts.
     Workers,
+    /// To whom the program has given its cookies.
+    Cookies,
 }
 
 impl OwnFile {
-    const ALL: [Self; 1] = [Self::Workers];
+    const ALL: [Self; 2] = [Self::Workers, Self::Cookies];
 
     /// No image can have such a name.
     fn name(self) -> &'static str {
         match self {
             Self::Workers => ".workers",
+            Self::Cookies => ".cookies",
         }
     }
 
-    /// Whether this name in the folder of the further images is one of theirs.
-    pub(crate) fn has_name(name: &str) -> bool {
-        Self::ALL.iter().any(|file| file.name() == name)
-    }
-
-    /// Returns their paths in a program's folder.
-    pub(crate) fn paths(home: &Path) -> impl Iterator<Item = PathBuf> {
-        Self::ALL.into_iter().map(|file| folder_in(home).join(file.name()))
+    /// Whether a path below `work` is that of such a file, or of their folder's mark.
+    pub(crate) fn is_at(path: &Path) -> bool {
+        let mut names = Self::ALL.into_iter().map(Self::name).chain([MARK]);
+        path.strip_prefix(FURTHER_FOLDER)
+            .is_ok_and(|rest| names.any(|name| rest == Path::new(name)))
     }
 
     /// Returns `None` if the state lacks it.
