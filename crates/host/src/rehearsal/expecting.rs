@@ -113,7 +113,8 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
         let is_unsteady = |at: &usize| is_write(&probes[*at].request) && first[*at] != second[*at];
         let unsteady = Vec::from_iter((0..probes.len()).filter(is_unsteady));
         if !unsteady.is_empty() {
-            return Err(Disturbance::Writing(self.find_writing(probes, unsteady).await?));
+            let writing = self.find_writing(probes, unsteady).await?;
+            return Err(Disturbance::Writing(with_displaced(probes, &writing, &second)));
         }
         if !has_shrunk(&first, &second) {
             return Ok([first, second]);
@@ -196,4 +197,16 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
         let answer = self.ask(probes[position].sent()).await;
         answer.map_err(|setback| Disturbance::Unanswered(position, setback))
     }
+}
+
+/// Adds the refused writes on the routes of those that are `writing`. All probes have one seed, so
+/// these have drawn an id that is taken. Each would write in turn, once the one before it is gone.
+fn with_displaced(probes: &[Probe], writing: &[usize], answers: &[Answer]) -> Vec<usize> {
+    let route_at = |at: &usize| route_of(&probes[*at].request.path);
+    let routes = Vec::from_iter(writing.iter().map(route_at));
+    let is_displaced = |at: &usize| {
+        let is_refused = answers[*at].status >= 400 && !answers[*at].is_denied;
+        is_refused && is_write(&probes[*at].request) && routes.contains(&route_at(at))
+    };
+    (0..probes.len()).filter(|at| writing.contains(at) || is_displaced(at)).collect()
 }

@@ -55,6 +55,29 @@ async fn only_a_sample_that_has_the_lost_marks_covers_a_hold() {
     assert!(!pass(Fake::after(IN_FILE, &others).rehearse(&change).await).covers_evidence);
 }
 
+/// Gives each row an id that follows from the request's seed, and shows the new row.
+fn create(rows: &mut String, id: usize, line: &str, body: &str) -> (u16, String) {
+    if line.starts_with("GET") {
+        return (200, rows.clone());
+    }
+    if rows.contains(&format!("#{id} ")) {
+        return (400, "the id is taken".to_owned());
+    }
+    *rows += &format!("#{id} {body};");
+    (200, body.to_owned())
+}
+
+#[tokio::test]
+async fn writes_that_draw_the_same_id_as_probes_are_left_out_together() {
+    let in_file: Version = |shop, line, body| create(shop.files.at("a"), shop.now, line, body);
+    let in_memory: Version = |shop, line, body| create(shop.memory.at("a"), shop.now, line, body);
+    // Each write also repeats a word of the first, so it may be a query.
+    let orders = Vec::from_iter(('a'..='t').map(|it| format!("POST /orders oolong sencha{it}")));
+    let lines = Vec::from_iter(orders.iter().map(String::as_str).chain(["GET /orders"]));
+    pass(Fake::after(in_file, &lines).checkpoint().await);
+    assert_eq!(fault(Fake::after(in_memory, &lines).checkpoint().await).routes, ["/orders"]);
+}
+
 /// Shows only how many bytes were written.
 fn count(rows: &mut String, line: &str, body: &str) -> (u16, String) {
     let (status, rows) = list(rows, line, body);
