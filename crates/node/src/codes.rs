@@ -441,7 +441,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          unless every response matches and the program saves. Try another member. Otherwise stop \
          the replica, and follow \"Rescue the data\" in docs/repair/program.md.";
     "program-go-unedited":
-        "The mechanism `go` edits only executables of Go 1.22 to 1.26 whose runtime has the usual \
+        "The mechanism `go` edits only executables of Go 1.22 to 1.27 whose runtime has the usual \
          machine code. Another one runs unchanged, so the order of its maps differs between \
          instances, and its expiry checks can differ in a replay. Build it with one of those \
          versions, and without -pgo or -gcflags.";

@@ -207,6 +207,8 @@ table! {
     keeps_libraries: Edition(5),
     /// Whether its state holds files of the replica: those of workers, and the cookies of `users`.
     has_own_files: Edition(5),
+    /// Whether the mechanism `go` edits executables of Go 1.27.
+    edits_go_27: Edition(5),
 }
 
 impl Behaviour {

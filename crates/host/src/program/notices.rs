@@ -30,7 +30,7 @@ pub const CALLS_UNDETECTED: &str = "outside calls are not detected without the m
     every instance repeats them, unless it has a network of its own";
 
 const GO_UNEDITED: &str = "the mechanism `go` cannot edit one of the program's executables, so its \
-    expiry checks and maps may differ; build it with Go 1.22 to 1.26, without -pgo or -gcflags";
+    expiry checks and maps may differ; build it with Go 1.22 to 1.27, without -pgo or -gcflags";
 
 const SERVER_CRASHED: &str = "was a server, and has crashed, but the program went on; the next \
     checkpoint lacks whatever that server had not saved";

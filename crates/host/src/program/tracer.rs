@@ -226,7 +226,7 @@ impl Tracer {
             network: Network::new(&program),
             attributes: Attributes::new(&program, library, owners.unwrap_or_default()),
             listings: Listings::new(program.behaviour.sorts_whole_folders),
-            go: program.edits_go.then(GoEditor::default),
+            go: program.edits_go.then(|| GoEditor::new(program.behaviour)),
             pending: BTreeMap::new(),
         })
     }

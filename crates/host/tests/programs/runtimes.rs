@@ -47,8 +47,8 @@ pub(crate) fn gos_generators_maps_and_times_agree_or_the_operator_is_told() {
         .output()
         .map(|it| it.stdout)
         .unwrap_or_default();
-    if !(22..=26).any(|minor| version.starts_with(format!("go1.{minor}").as_bytes())) {
-        return skip("Go 1.22 to 1.26 is missing");
+    if !(22..=27).any(|minor| version.starts_with(format!("go1.{minor}").as_bytes())) {
+        return skip("Go 1.22 to 1.27 is missing");
     }
     let site = Site::with_common_secret();
     let binary = site.path("shop/draws");

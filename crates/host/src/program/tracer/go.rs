@@ -12,7 +12,7 @@ mod edits;
 mod table;
 
 use super::Thread;
-use crate::program::{Notice, notices::Notices};
+use crate::program::{Notice, edition::Behaviour, notices::Notices};
 use edits::Edits;
 use object::{Endianness, Object as _, ObjectSection as _, ReadCache, read::elf::ElfFile64};
 use std::{collections::HashMap, fs::File, os::unix::fs::MetadataExt as _};
@@ -29,14 +29,20 @@ const TABLE_SECTIONS: [&str; 3] = [".gopclntab", ".data.rel.ro.gopclntab", ".dat
 const EXECUTABLE_BYTES_MAX: u64 = 1 << 30;
 const REMEMBERED_MAX: usize = 256;
 
-#[derive(Default)]
 pub(super) struct GoEditor {
+    /// The newest minor version of Go that it edits.
+    minor_max: u8,
     /// The key is an executable's device, inode number, size, and time of its last change.
     known: HashMap<(u64, u64, u64, i64, i64), Option<Edits>>,
     notices: Notices,
 }
 
 impl GoEditor {
+    pub(super) fn new(behaviour: Behaviour) -> Self {
+        let minor_max = if behaviour.edits_go_27 { 27 } else { 26 };
+        Self { minor_max, known: HashMap::new(), notices: Notices::default() }
+    }
+
     /// Edits a new process image whose entry point is at this address.
     pub(super) fn edit(&mut self, thread: Thread, entry: u64) -> Option<()> {
         let file = File::open(thread.entry("exe")).ok()?;
@@ -52,7 +58,8 @@ impl GoEditor {
             let cache = ReadCache::new(file);
             let executable = Executable::parse(&cache).ok()?;
             let build = executable.section_by_name(BUILD_INFO)?.data().ok()?;
-            let edits = is_supported(build).then(|| find_edits(&executable)).flatten();
+            let edits =
+                is_supported(build, self.minor_max).then(|| find_edits(&executable)).flatten();
             if edits.is_none() {
                 self.notices.print(Notice::GoUnedited);
             }
@@ -70,7 +77,7 @@ pub(in crate::program) fn is_go(executable: File) -> bool {
 
 /// Reads the build information: 32 bytes of header, the version's length, the version, and then the
 /// settings. With a profile or other flags, the compiler may inline the functions that are edited.
-fn is_supported(build: &[u8]) -> bool {
+fn is_supported(build: &[u8], minor_max: u8) -> bool {
     let text = String::from_utf8_lossy(build.get(33..).unwrap_or_default());
     let minor = text.strip_prefix("go1.").and_then(|it| it.get(..2)?.parse().ok());
     let inlines_more = |line: &str| {
@@ -79,7 +86,7 @@ fn is_supported(build: &[u8]) -> bool {
                 .strip_prefix("build\t-gcflags=")
                 .is_some_and(|it| it.contains("-l=") || it.contains("-l -l"))
     };
-    matches!(minor, Some(22..=26)) && !text.lines().any(inlines_more)
+    minor.is_some_and(|minor| (22..=minor_max).contains(&minor)) && !text.lines().any(inlines_more)
 }
 
 fn find_edits(executable: &Executable<'_>) -> Option<Edits> {
@@ -105,7 +112,11 @@ mod tests {
             ("go1.24.1\nbuild\t-pgo=default.pgo\n", false),
             ("go1.24.1\nbuild\t-gcflags=all=-l=4\n", false),
         ] {
-            assert_eq!(is_supported(&[&[0; 33], build.as_bytes()].concat()), expected, "{build}");
+            assert_eq!(
+                is_supported(&[&[0; 33], build.as_bytes()].concat(), 26),
+                expected,
+                "{build}"
+            );
         }
     }
 }
