@@ -180,10 +180,13 @@ impl Determinism {
                 progress::say(console, format!("all requests are those of the person {name}"));
             }
         }
+        let mut recorder = None;
         if let Some(path) = &self.record {
             let recording =
                 record::record(path, self.port, settings.clone(), adds_runtimes, console);
-            settings.fit_start(block_on(recording)??);
+            let (start, launcher) = block_on(recording)??;
+            settings.fit_start(start);
+            recorder = Some(launcher);
         }
         let file = self.replay.as_ref().or(self.record.as_ref());
         let replay =
@@ -199,7 +202,7 @@ impl Determinism {
                 spec.edition.get_or_insert(edition);
             }
         }
-        let launcher = Launcher::new(replay.recording.as_ref())?;
+        let launcher = recorder.map_or_else(|| Launcher::new(replay.recording.as_ref()), Ok)?;
         let search = Search(Stages {
             replay: &replay,
             launcher: &launcher,

@@ -290,7 +290,9 @@ fn judge(
         if let Some(Difference { location, values: [before, after], .. }) =
             loss.or(disagreements.first())
         {
-            notes.push(format!("a checkpoint changed {before} to {after}, at {location}"));
+            notes.push(format!(
+                "a checkpoint changed {before} to {after}, at {location} of {method} {path}"
+            ));
             return Some(Err(InstanceProblem { code: "answers-differ", reason }));
         }
         if let Some([before, after]) = changed.first().map(|change| &change.values) {

@@ -50,6 +50,10 @@ impl Starts {
         locked(&self.0).count
     }
 
+    pub(super) fn reset(&self) {
+        locked(&self.0).count = 0;
+    }
+
     /// Performs the start of the instance with this folder.
     pub(super) async fn watch<T>(&self, home: &Path, start: impl Future<Output = T>) -> T {
         locked(&self.0).count += 1;
@@ -95,7 +99,10 @@ fn last_line(path: &Path) -> Option<(SystemTime, String)> {
     let (mut file, mut tail) = (File::open(path).ok()?, Vec::new());
     file.seek(SeekFrom::Start(metadata.len().saturating_sub(TAIL_BYTES))).ok()?;
     file.take(TAIL_BYTES).read_to_end(&mut tail).ok()?;
-    let line = printable(&tail).lines().rfind(|line| !line.trim().is_empty())?.to_owned();
+    let is_own =
+        |line: &str| ["(quorate ", "quorate notices: "].iter().any(|it| line.starts_with(it));
+    let text = printable(&tail);
+    let line = text.lines().rfind(|line| !line.trim().is_empty() && !is_own(line))?.to_owned();
     Some((metadata.modified().ok()?, line))
 }
 
@@ -114,7 +121,10 @@ mod tests {
     fn the_last_output_is_quoted_without_urls_or_control_characters() {
         let home = tempfile::tempdir().unwrap();
         assert_eq!(last_output(home.path()), None);
-        let text = format!("{}\n\x1b[1mat http://db:80/a\tnow\x07\n\n", "x".repeat(10_000));
+        let text = format!(
+            "{}\n\x1b[1mat http://db:80/a\tnow\x07\nquorate notices: a\n\n",
+            "x".repeat(10_000)
+        );
         fs::write(home.path().join("output-db.log"), text).unwrap();
         assert_eq!(quote(&last_output(home.path()).unwrap().1), "at URL now");
         assert_eq!(quote(&"\u{e4}".repeat(200)).chars().count(), QUOTE_CHARACTERS_MAX);

@@ -41,14 +41,15 @@ const USUAL_PORT: u16 = 7400;
 /// A request, and where its response goes.
 type Waiting = (Line, oneshot::Sender<Response>);
 
-/// Records requests in a new file until a signal comes. Returns how long the program's start took.
+/// Records requests in a new file until a signal comes. Returns how long the program's start took,
+/// and the launcher, which has the images unpacked.
 pub(super) async fn record(
     path: &Path,
     port: Option<u16>,
     mut settings: Settings,
     adds_runtimes: bool,
     console: &Console,
-) -> Result<Duration, Failure> {
+) -> Result<(Duration, Launcher), Failure> {
     if path.symlink_metadata().is_ok() {
         return Err(Failure::usage("program-options", format!("{} exists", path.display()))
             .hint("check it with --replay, or record into another file"));
@@ -87,7 +88,10 @@ pub(super) async fn record(
         () = accept(listener, address, sender) => Ok(()),
         () = stop => Ok(()),
     };
-    result.and(Ok(instance.stop().await.start))
+    say(console, "the requests are saved, and the check begins; another Ctrl-C would end it");
+    let start = instance.stop().await.start;
+    launcher.starts.reset();
+    result.and(Ok((start, launcher)))
 }
 
 async fn bind(port: Option<u16>, console: &Console) -> Result<TcpListener, Failure> {

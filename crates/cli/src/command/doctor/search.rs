@@ -177,6 +177,7 @@ impl Search<'_> {
         if !last.loses_data() || !Guess::Timers.apply(&mut settings, &last.seen) {
             return None;
         }
+        say(self.0.console, "a checkpoint has lost data, which a timer may have saved later");
         // Most such programs keep their state in memory, which shows without the pause.
         let mut next = self.try_settings(last, settings, &[Guess::Timers]).await.ok()?;
         self.0.restart(&mut next).await.ok()?;

@@ -184,7 +184,7 @@ impl Stages<'_> {
 
     fn announce(&self, stage: &str, left: Duration) {
         let minutes = left.as_secs().div_ceil(60).max(1);
-        say(self.console, format!("{stage}; about {minutes} min are left"));
+        say(self.console, format!("{stage}; about {minutes} min to go"));
     }
 
     fn report_on(&self, results: [&[CallResult]; 2], ports: [u16; 2]) -> Report {

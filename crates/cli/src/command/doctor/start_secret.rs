@@ -12,22 +12,31 @@ use super::{
     stages::{Attempt, Stages},
 };
 use crate::output_text::printable;
-use quorate_host::{InstanceProblem, rehearsal::is_denial};
+use quorate_host::{
+    InstanceProblem,
+    rehearsal::{is_denial, is_write},
+};
 use quorate_types::{Request, Response};
 use std::{fs::File, io::Read as _, path::Path};
 
 /// A program warns of a missing secret during its start.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// Withdraws an attempt's approval of checkpoints, if the program has such a secret.
+/// Withdraws an attempt's approval of checkpoints, if the program has such a secret. A write that
+/// fails for it also explains why data was missing after a checkpoint.
 pub(super) async fn check(stages: &Stages<'_>, attempt: &mut Attempt) {
-    if attempt.checkpoints != Some(Ok(())) {
+    let had_passed = attempt.checkpoints == Some(Ok(()));
+    if !had_passed && !attempt.loses_data() {
         return;
     }
     let (calls, plain) = (&stages.calls, &attempt.expected);
     let check = Check { launcher: stages.launcher, calls, plain };
     let Some(Ok(mut run)) = check.with_restart(&attempt.settings, 1).await else { return };
-    let is_refused = |at: &usize| new_failure(&plain[*at], &run.answers[*at]).is_some();
+    let is_refused = |at: &usize| {
+        new_failure(&plain[*at], &run.answers[*at]).is_some_and(|(_usual, failure)| {
+            had_passed || is_write(&calls[*at].request) && !is_denial(failure)
+        })
+    };
     let Some(at) = (1..run.answers.len()).find(is_refused) else { return };
     if at > 1 {
         let check = Check { calls: &calls[..=at], ..check };
@@ -45,7 +54,7 @@ pub(super) async fn check(stages: &Stages<'_>, attempt: &mut Attempt) {
     );
     if is_denial(failure) {
         attempt.notes.push(format!("{seen}; {ENDS_SESSIONS}"));
-        attempt.checkpoints = None;
+        attempt.checkpoints.take_if(|_verdict| had_passed);
         return;
     }
     let line = line_on_secret(&run.home).map(|line| format!("the program has printed: {line}"));

@@ -60,6 +60,16 @@ fn a_secret_that_each_start_draws_withholds_checkpoints() {
     let log = record_upload(&user, &format!("KEEPS= {run}"));
     assert!(log.contains("gets 404 instead of 200") && log.contains("SHOP_SECRET"), "{log}");
     assert!(!log.contains("--checkpoint-entries 10000"), "{log}");
+
+    // The checkpoint midway now falls into the upload, so that a later read misses its data.
+    let recorded = fs::read_to_string(user.path("requests")).unwrap();
+    let lines = Vec::from_iter(recorded.lines());
+    user.write("requests", [0, 3, 1, 2, 6].map(|number| lines[number]).join("\n"));
+    let doctor = ["doctor", "determinism", "--files=app", "--agree=trace", "--replay=requests"];
+    let run = format!("KEEPS= {run}");
+    let found = user.run(&[&doctor[..], &["--pause=0", "--run", &run]].concat());
+    assert!(found.stderr.contains("a checkpoint changed"), "{found:?}");
+    assert!(found.stderr.contains("draws a secret at each start"), "{found:?}");
 }
 
 #[test]
