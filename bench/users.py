@@ -24,7 +24,7 @@ from busy import tree_ticks
 from cluster import POLICY, PROGRAMS, Cluster, temporary_cluster
 
 PROGRAM = f"--files app --run 'exec {sys.executable} -m gunicorn -b 127.0.0.1:$PORT notes:app'"
-ROUNDS, WRITES, PROXY_OFFSET = 5, 1_000, 8
+ROUNDS, WRITES, PROXY_OFFSET = 5, 500, 8
 
 # What Chromium sends with a form, behind a sign-on.
 HEADERS = {

@@ -252,7 +252,7 @@ impl NewVersion {
     pub const HINTS_MAX: usize = 4;
 
     /// The most bytes of one hint. A Byzantine member chooses what its status shows.
-    pub const HINT_BYTES_MAX: usize = 8 << 10;
+    pub const HINT_BYTES_MAX: usize = 40 << 10;
 }
 
 /// Returns the refusal for a retry that may be another client's request. It names no value.

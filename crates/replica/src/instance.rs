@@ -502,10 +502,8 @@ impl InstanceTracker {
         (!self.changes_nothing(&logged.request)).then_some(Mismatch::ExecutedAlone)
     }
 
-    /// The instance notes the cookies that a person gets, even for a read.
     fn changes_nothing(&self, request: &Request) -> bool {
         is_read_only(request)
-            && request.field(quorate_proof::users::SIGNED_USER).is_none()
             && match &self.harmless {
                 HarmlessReads::None => false,
                 HarmlessReads::Promised { routes, covers } => {

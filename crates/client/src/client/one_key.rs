@@ -15,6 +15,7 @@ use quorate_proof::{
     ReceivedResponse, SentRequest, Verdict,
     delivery::{RETRY_WITH_NEW_KEY, SILENT_DETAIL},
     idempotency,
+    users::SIGNED_USER,
 };
 use quorate_types::Response;
 use std::time::{Duration, Instant};
@@ -199,8 +200,13 @@ impl Attempts {
     }
 
     /// Adopts the quorum's time, once, if the local clock explains why a signature was refused.
-    fn correct_clock(&mut self, verdict: Option<&Verdict>) -> bool {
-        let agreed_s = verdict.map_or(self.created_s, |it| it.facts.time.seconds());
+    fn correct_clock(&mut self, agreed_s: u64) -> bool {
+        // A signature from the future becomes valid later, perhaps after its key was forgotten.
+        // Every member has it, and could then repeat a person's write.
+        let names_person = self.call.fields.iter().any(|it| it.0.eq_ignore_ascii_case(SIGNED_USER));
+        if names_person && self.created_s > agreed_s {
+            return false;
+        }
         let is_wrong = !self.has_signed_again && agreed_s.abs_diff(self.created_s) > WINDOW_S;
         if is_wrong {
             (self.created_s, self.has_signed_again) = (agreed_s, true);
@@ -275,7 +281,8 @@ where
             (*passed_over, *elapsed) = (failures, start.elapsed());
             return Ok(answer);
         };
-        if code == OUTSIDE_WINDOW && client.signer.is_some() && attempts.correct_clock(verdict) {
+        let agreed_s = verdict.map_or(attempts.created_s, |it| it.facts.time.seconds());
+        if code == OUTSIDE_WINDOW && client.signer.is_some() && attempts.correct_clock(agreed_s) {
             continue;
         }
         let refused = attempts.refusal(code, response);
@@ -291,4 +298,20 @@ where
         }
     }
     Err(Unanswered { key: attempts.key(), failures })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_persons_request_is_signed_again_only_if_the_first_signature_can_never_become_valid() {
+        for (header, clock_s, expected) in
+            [("Signed-User", 1_000, true), ("Signed-User", 3_000, false), ("Accept", 3_000, true)]
+        {
+            let call = Call { fields: vec![(header.into(), "ana".into())], ..Call::get("/", "?") };
+            let mut attempts = Attempts { created_s: clock_s, ..Attempts::new(call, &[]) };
+            assert_eq!(attempts.correct_clock(2_000), expected, "{header} {clock_s}");
+        }
+    }
 }

@@ -276,12 +276,21 @@ impl ServiceInstance {
             (_, Ok(sender)) => sender,
             (_, Err(refusal)) => return Ok(refusal),
         };
-        let head = users.filter(&sender, head, &locked(&self.version.cookies));
+        let mut head = users.filter(&sender, head, &locked(&self.version.cookies));
+        // A server that answers without reading a body would take it for the next request, with any
+        // name in it. Python's own server does that.
+        let is_last = !call.request.body.is_empty();
+        if is_last {
+            head.headers.to_mut().push((header::CONNECTION.to_string(), "close".to_owned()));
+        }
         let mut response = self.exchange(call, &head, timeout).await?;
+        if is_last {
+            self.connection = None;
+        }
         users.finish(&sender, &mut response);
         // Nobody compares the headers of a response that is too long, so they may differ.
         if response.body.len() <= self.rules.body_max {
-            sender.note_cookies(&response, &mut locked(&self.version.cookies));
+            sender.note_cookies(call.index, &response, &mut locked(&self.version.cookies));
         }
         Ok(response)
     }

@@ -25,7 +25,7 @@ use quorate_proof::{
     users::{NAME_RULE, SIGNED_USER, always_passes, cookie_of, cookies_in, is_name},
 };
 use quorate_replica::{outbox::OutboxRequest, reads::is_start_probe};
-use quorate_types::{PublicKey, Request, Response};
+use quorate_types::{Index, PublicKey, Request, Response};
 use std::{borrow::Cow, collections::HashMap};
 
 /// The person as whom the doctor calls, unless a request names another.
@@ -178,18 +178,27 @@ impl Users {
 }
 
 impl Sender<'_> {
-    /// Notes the cookies in a response. A replay may leave out a refusal under load, so the cookies
-    /// in one do not count.
-    pub(crate) fn note_cookies(&self, response: &Response, cookies: &mut CookieTable) {
+    /// Notes the cookies in the response of an entry.
+    pub(crate) fn note_cookies(
+        &self,
+        entry: Index,
+        response: &Response,
+        cookies: &mut CookieTable,
+    ) {
         let Self::Person(person) = self else { return };
-        if matches!(response.status, 408 | 429 | 500..) {
+        if !counts_cookies(response) {
             return;
         }
         let lines = response.fields.iter().filter(|(name, _value)| name == "set-cookie");
         for cookie in lines.filter_map(|(_name, value)| cookie_of(value)) {
-            cookies.add(person.organisation, &person.name, &cookie);
+            cookies.add(entry, person.organisation, &person.name, &cookie);
         }
     }
+}
+
+/// A replay may leave out a refusal under load. The replicas' own errors have these statuses too.
+pub(crate) fn counts_cookies(response: &Response) -> bool {
+    !matches!(response.status, 408 | 429 | 500..)
 }
 
 impl Person<'_> {

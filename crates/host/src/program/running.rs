@@ -104,10 +104,20 @@ impl ProgramPlan {
         Ok(parts)
     }
 
-    /// Returns the overlays of its images, once it has started.
-    pub(crate) fn overlays(&self) -> Result<Vec<Overlay>, ProgramError> {
-        let inputs = ProgramVersions::beside(&self.home).prepare_inputs(&self.command)?;
-        Ok(Part::all_of(self, inputs).iter().filter_map(Part::overlay).collect())
+    /// Returns the overlays of its images, once it has started. `next` is the version that follows.
+    pub(crate) fn overlays(&self, next: &Digest) -> Result<Vec<Overlay>, ProgramError> {
+        let store = ProgramVersions::beside(&self.home);
+        let parts_of = |plan: &Self| {
+            store.prepare_inputs(&plan.command).map(|inputs| Part::all_of(plan, inputs))
+        };
+        let later = parts_of(&Self { command: store.read_line(next)?.into(), ..self.clone() })?;
+        let heirs = Vec::from_iter(later.iter().filter_map(Part::worker_files));
+        let overlay_of = |part: &Part| {
+            let has_heir =
+                part.worker_files().is_some_and(|own| heirs.iter().any(|heir| own.passes_to(heir)));
+            Some(part.overlay()?.dropping_carried(!has_heir))
+        };
+        Ok(parts_of(self)?.iter().filter_map(overlay_of).collect())
     }
 
     async fn timeline(&self, wiring: &Wiring) -> Option<Timeline> {

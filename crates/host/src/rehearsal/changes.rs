@@ -9,6 +9,7 @@ use crate::program::{
     Listing, Overlay, OwnFile, ProgramPlan,
     files::{ROOTS, has_pid_name, is_cache},
 };
+use quorate_types::Digest;
 use std::{
     collections::BTreeSet,
     fs,
@@ -31,9 +32,13 @@ pub(super) struct Baseline {
 }
 
 impl<'a> InstanceFiles<'a> {
-    /// The instance must have started.
-    pub(super) fn of(plan: &ProgramPlan, discarded: &'a DiscardedRoutes) -> Result<Self, String> {
-        let overlays = plan.overlays().map_err(|error| error.to_string())?;
+    /// The instance must have started. `next` is the version of the next start.
+    pub(super) fn of(
+        plan: &ProgramPlan,
+        next: &Digest,
+        discarded: &'a DiscardedRoutes,
+    ) -> Result<Self, String> {
+        let overlays = plan.overlays(next).map_err(|error| error.to_string())?;
         Ok(Self { home: plan.home.clone(), overlays, discarded })
     }
 

@@ -69,7 +69,8 @@ impl<D: Disk> RehearsalParts<D> {
         if let Some(from) = from {
             return Ok(survey.new_kind_from(from.0).map(ToString::to_string));
         }
-        let files = InstanceFiles::of(&start.plan, discarded)?.kinds_outside()?;
+        let files =
+            InstanceFiles::of(&start.plan, &start.point.version, discarded)?.kinds_outside()?;
         let new_file = || files.iter().find(|kind| !covered.contains(kind));
         Ok(survey.first_new_kind().or_else(new_file).map(ToString::to_string))
     }

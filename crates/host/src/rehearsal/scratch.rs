@@ -255,7 +255,8 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         let logged = ProgramVersions::beside(&self.plan.home).rules_of(&self.old);
         program.take_users_of(&logged.ok_or_else(|| doubt("a version is missing"))?);
         let client = ServiceInstance::new(address, self.rules.clone());
-        self.folders = Some(InstanceFiles::of(program.plan(), self.discarded).map_err(doubt)?);
+        self.folders =
+            Some(InstanceFiles::of(program.plan(), &self.new, self.discarded).map_err(doubt)?);
         self.running = Some(Running { program, client, deadline, time: self.time, baseline: None });
         sleep(self.lessons.wait).await;
         Ok(())

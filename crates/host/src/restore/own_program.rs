@@ -112,8 +112,8 @@ impl OwnProgram {
     /// Returns the rule of the version that was started last.
     pub(crate) fn harmless_reads(&self) -> HarmlessReads {
         let rules = self.process.plan().rules();
-        // Under `timers`, every call moves the clock.
-        if self.has_layer2 || rules.has(Mechanism::Timers) {
+        // Under `timers`, every call moves the clock. Under `users`, any may note a cookie.
+        if self.has_layer2 || rules.has(Mechanism::Timers) || rules.users.is_some() {
             HarmlessReads::None
         } else if !rules.behaviour().distrusts_reads {
             HarmlessReads::All
@@ -356,6 +356,7 @@ impl OwnProgram {
         }
         self.end_outage().await;
         self.metrics.switch.begin(self.process.plan().switch_timeout());
+        self.process.version_rules().forget_unsent_cookies(history);
         self.schedule.stop_for_switch(&mut self.process, &self.metrics.disk).await?;
         self.has_exited_unused = false;
         // No replay repeats this mail after the switch.

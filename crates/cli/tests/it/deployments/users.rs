@@ -18,6 +18,8 @@ const NOTEBOOK: &str = r#"
 import http.server, sys
 
 class Notebook(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
     def do_GET(self):
         with open("notes", "a+") as notes:
             if self.command == "POST":
@@ -28,6 +30,7 @@ class Notebook(http.server.BaseHTTPRequestHandler):
         self.send_response(200)
         if not self.headers["Cookie"]:
             self.send_header("Set-Cookie", f"sid={self.headers['Quorate-Index']}; Path=/")
+        self.send_header("Content-Length", len(text))
         self.end_headers()
         self.wfile.write(text.encode())
     do_POST = do_GET
@@ -151,6 +154,9 @@ fn an_operator_with_all_the_data_can_write_only_as_its_own_people() {
     fixture.check_refused(&as_ana, "only requests that an organisation has signed");
     fixture.check_refused(&[&as_ana[..], &["--sign=next.key"]].concat(), "does not list the key");
     fixture.check_refused(&[&forged[..], &["--sign=dyn.key"]].concat(), "a person's name");
+    // The program does not read the body of a `GET`.
+    let hidden = "POST / HTTP/1.1\r\nRemote-User: acme.ana\r\nContent-Length: 6\r\n\r\nhidden";
+    fixture.curl(&["--sign=dyn.key", "-H", "Signed-User: max", "-XGET", "-d", hidden]).exits(0);
     let own = fixture.curl(&[&as_ana[..], &["--sign=dyn.key"]].concat()).exits(0).stdout;
     assert!(own.contains("first;dyn.ana None forged;\ndyn.example "), "{own}");
     assert!(!own.contains("authorization") && !own.contains("x-role"), "{own}");

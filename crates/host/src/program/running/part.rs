@@ -182,7 +182,7 @@ impl Part {
     }
 
     /// Returns `None` unless it is a worker that keeps the files of its start.
-    fn worker_files(&self) -> Option<WorkerFiles> {
+    pub(super) fn worker_files(&self) -> Option<WorkerFiles> {
         let is_worker = self.is_further() && self.exposed.is_empty() && !self.runs_once();
         if !is_worker || !self.plan.behaviour().has_own_files {
             return None;

@@ -3,10 +3,15 @@
 use crate::{
     BodyRules,
     agreed::ProgramSecret,
-    call::{cookies::CookieTable, users::Users},
+    call::{
+        cookies::CookieTable,
+        users::{Users, counts_cookies},
+    },
     program::{Mechanism, Profile, edition::Behaviour},
 };
 use quorate_proof::sha256;
+use quorate_replica::instance::CallLog;
+use quorate_system::locked;
 use quorate_types::Digest;
 use std::{
     collections::BTreeSet,
@@ -43,6 +48,13 @@ impl VersionRules {
             cookies: Mutex::new(cookies).into(),
             secret,
         })
+    }
+
+    /// Forgets the cookies of responses that the log has replaced, as after a disagreement. Each
+    /// instance may have noted others, and its states would differ from then on.
+    pub(crate) fn forget_unsent_cookies(&self, log: &impl CallLog) {
+        let is_unsent = |entry| log.exchange(entry).is_some_and(|it| !counts_cookies(&it.response));
+        locked(&self.cookies).forget(is_unsent);
     }
 
     /// Returns the value of `Quorate-Seed` for a call with this seed, which its client can compute.

@@ -58,7 +58,7 @@ impl ProgramVersions {
         self.read_line(version).is_ok_and(is_older)
     }
 
-    fn read_line(&self, version: &Digest) -> Result<String, FilesError> {
+    pub(in crate::program) fn read_line(&self, version: &Digest) -> Result<String, FilesError> {
         let file = self.folder(version).join("line");
         fs::read_to_string(&file).map_err(FilesError::at(&file))
     }

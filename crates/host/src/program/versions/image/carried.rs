@@ -28,7 +28,7 @@ use std::{
     time::SystemTime,
 };
 
-/// A worker that creates more keeps none.
+/// A worker that has more keeps only those that it had before.
 const FILES_MAX: usize = 64;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -108,14 +108,25 @@ impl WorkerFiles {
             files::set_time(&changes.join(folder), original.modified()?)?;
             fs::set_permissions(changes.join(folder), original.permissions())?;
         }
-        Ok(())
+        let restored = own.iter().flat_map(|own| own.files.keys());
+        self.note(restored.map(Vec::as_slice).collect())
+    }
+
+    /// Whether a start of `next` gets these files.
+    pub(crate) fn passes_to(&self, next: &Self) -> bool {
+        self.name == next.name && self.settings == next.settings
     }
 
     /// Notes which files are carried, once the worker has started and rests.
     pub(crate) fn note_start(&self) -> io::Result<()> {
         let found = self.list();
-        let noted = if found.len() <= FILES_MAX { found } else { BTreeSet::new() };
-        let names = Vec::from_iter(noted.iter().map(|path| path.as_os_str().as_bytes()));
+        if found.len() > FILES_MAX {
+            return Ok(());
+        }
+        self.note(found.iter().map(|path| path.as_os_str().as_bytes()).collect())
+    }
+
+    fn note(&self, names: Vec<&[u8]>) -> io::Result<()> {
         fs::write(list_path(&self.home), borsh::to_vec(&names)?)
     }
 
@@ -246,6 +257,8 @@ mod tests {
         let overlay = Overlay::new(&fixture.worker.home, &fixture.worker.root, "beat");
         let outside = Vec::from_iter(overlay.list(&|_name| false).entries.into_keys());
         assert_eq!(outside, ["app/code", "app/large", "app/new/file", "etc/hosts"].map(Path::new));
+        let dropping = overlay.dropping_carried(true);
+        assert!(dropping.list(&|_name| false).entries.contains_key(Path::new(kept[0])));
         for _restart in 0..2 {
             assert_eq!(fixture.restart(&fixture.worker), kept.map(Path::new));
             assert_eq!(fs::read(fixture.path("tmp/schedule")).unwrap(), b"1");
@@ -256,10 +269,13 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_creates_too_many_files_keeps_none() {
+    fn a_start_that_creates_too_many_files_keeps_only_those_that_it_has_found() {
         let fixture = Fixture::new();
+        fixture.write("tmp/schedule", "0");
+        fixture.worker.note_start().unwrap();
+        fixture.restart(&fixture.worker);
         (0..=FILES_MAX).for_each(|number| fixture.write(&format!("app/{number}"), "0"));
         fixture.worker.note_start().unwrap();
-        assert!(fixture.restart(&fixture.worker).is_empty());
+        assert_eq!(fixture.restart(&fixture.worker), [Path::new("tmp/schedule")]);
     }
 }

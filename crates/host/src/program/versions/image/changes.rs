@@ -39,6 +39,8 @@ pub(crate) struct Overlay {
     root: PathBuf,
     /// What precedes a folder in `--volume` and `--discard`.
     pub(crate) prefix: String,
+    /// Whether the next start lacks what a worker would keep.
+    drops_carried: bool,
 }
 
 /// How an entry differs from the image.
@@ -81,7 +83,11 @@ impl Overlay {
     /// `name` is empty for the program's own image.
     pub(crate) fn new(home: &Path, root: &Path, name: &str) -> Self {
         let prefix = if name.is_empty() { String::new() } else { format!("{name}=") };
-        Self { home: home.to_owned(), root: root.to_owned(), prefix }
+        Self { home: home.to_owned(), root: root.to_owned(), prefix, drops_carried: false }
+    }
+
+    pub(crate) fn dropping_carried(self, drops_carried: bool) -> Self {
+        Self { drops_carried, ..self }
     }
 
     /// Returns a path as operators discard it, such as `db=var/lib/x`.
@@ -93,7 +99,7 @@ impl Overlay {
     pub(crate) fn list(&self, is_discarded: &dyn Fn(&str) -> bool) -> Listing {
         let changes = files::changes(&self.home);
         let mut listing = Listing::default();
-        let carried = noted_in(&self.home);
+        let carried = if self.drops_carried { [].into() } else { noted_in(&self.home) };
         let mut entries_left = ENTRIES_MAX;
         let mut pending = vec![(PathBuf::new(), changes.symlink_metadata().ok())];
         while let Some((folder, Some(about))) = pending.pop() {
