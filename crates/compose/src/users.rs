@@ -9,6 +9,7 @@ use crate::{
     yaml,
 };
 use quorate_host::program::{Organisation, ProfileChange, UserRules};
+use quorate_proof::PublicUrl;
 use std::{collections::BTreeSet, path::Path};
 
 pub(crate) const KEY: &str = "users";
@@ -40,7 +41,7 @@ fn read(block: &Item<'_>) -> UserRules {
     block.check_keys("header organisations public headers base_url");
     let organisations = block.entries_of("organisations").into_iter().map(|(name, item)| {
         item.check_keys("url keys");
-        let url = item.required("url").unwrap_or_default().to_ascii_lowercase();
+        let url = item.required("url").and_then(|_text| url_of(&item, "url")).unwrap_or_default();
         (name.to_ascii_lowercase(), Organisation { url, keys: texts_of(&item, "keys") })
     });
     let organisations = Vec::from_iter(organisations);
@@ -49,7 +50,7 @@ fn read(block: &Item<'_>) -> UserRules {
         organisations: organisations.iter().cloned().collect(),
         public: texts_of(block, "public"),
         headers: texts_of(block, "headers").iter().map(|it| it.to_ascii_lowercase()).collect(),
-        base_url: block.text_of("base_url").map(str::to_ascii_lowercase),
+        base_url: url_of(block, "base_url"),
     };
     if rules.organisations.len() < organisations.len() {
         block.refuse("two organisations' names differ only in their letter case");
@@ -58,6 +59,15 @@ fn read(block: &Item<'_>) -> UserRules {
         block.accept(rules.check());
     }
     rules
+}
+
+fn url_of(item: &Item<'_>, key: &str) -> Option<String> {
+    let url = item.text_of(key)?.to_ascii_lowercase();
+    item.get(key)?
+        .accept(
+            PublicUrl::parse(&url).ok_or("a URL is http:// or https:// and a host, without a path"),
+        )
+        .and(Some(url))
 }
 
 fn texts_of(item: &Item<'_>, key: &str) -> BTreeSet<String> {
@@ -102,6 +112,7 @@ mod tests {
             (BLOCK.replace("11qY", ""), "`quorate keygen` prints"),
             (format!("{BLOCK}  acme: {{url: 'http://a', keys: []}}"), "letter case"),
             (format!("{BLOCK}headers: [Authorization]"), "identifies people"),
+            (format!("{BLOCK}base_url: http://a/b"), "line 6, base_url: a URL is"),
             (format!("{BLOCK}public: static"), "a route is"),
         ] {
             let refusal = read_text(&text).unwrap_err();

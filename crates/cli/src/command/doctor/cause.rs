@@ -13,6 +13,8 @@ pub(super) const INSTANCE_NAMES: [&str; 2] = ["first", "second"];
 pub(super) enum Cause {
     /// At least one instance did not respond.
     Silence,
+    /// One instance has said that it is unavailable.
+    NotReady,
     /// The same JSON value, formatted differently.
     Spelling,
     /// The same elements in a different order.
@@ -67,8 +69,8 @@ const TRACED_TIME: &str = "\
     system's clock during the request, or add `timers` to --agree";
 const TRACED_RANDOM: &str = "\
     likely cause: a generator that does not ask the system: one in each of several workers or \
-    threads, one that is seeded from an address, RDRAND, or a static copy of OpenSSL. Fix: run one \
-    worker, or see \"What cannot agree\" in docs/tasks/determinism.md";
+    threads, one that is seeded from an address, RDRAND, or a static copy of OpenSSL. Fix: if it \
+    has several workers, run one; otherwise see \"What cannot agree\" in docs/tasks/determinism.md";
 
 impl Cause {
     /// Returns the likely cause and its fix as one line, without a final full stop.
@@ -79,6 +81,10 @@ impl Cause {
             Self::Silence => {
                 "likely cause: the instance crashed, was too slow or sent an invalid response. \
                  Fix: check its output and its response time"
+            }
+            Self::NotReady => {
+                "likely cause: the program listens before it has started. Fix: pass the text that \
+                 it prints once it is ready as --ready-output"
             }
             Self::Spelling => {
                 "likely cause: equal JSON, formatted differently. Fix: set `canonical_json`, or \

@@ -89,14 +89,16 @@ pub(super) fn compare(a: &CallResult, b: &CallResult, ports: [u16; 2]) -> Vec<Di
             values: [describe(a), describe(b)],
         }];
     };
-    let mut differences = Vec::new();
     if a.status != b.status {
-        differences.push(Difference {
+        // All other differences follow from this one, and would suggest useless options.
+        let is_starting = [a.status, b.status].contains(&503);
+        return vec![Difference {
             location: Location::Status,
-            cause: Cause::Unknown,
+            cause: if is_starting { Cause::NotReady } else { Cause::Unknown },
             values: [a.status.to_string(), b.status.to_string()],
-        });
+        }];
     }
+    let mut differences = Vec::new();
     compare_headers(a, b, ports, &mut differences);
     compare_bodies(a, b, ports, &mut differences);
     differences.truncate(DIFFERENCES_MAX);
@@ -252,6 +254,15 @@ fn shorten(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_status_hides_the_rest_and_a_503_means_that_the_program_still_starts() {
+        let page = Ok(Response::new(200).with_field("etag", "1").with_body("text/plain", "tea"));
+        for (status, cause) in [(404, Cause::Unknown), (503, Cause::NotReady)] {
+            let found = compare(&page, &Ok(Response::new(status)), [0; 2]);
+            assert_eq!(Vec::from_iter(found.iter().map(|it| it.cause)), [cause]);
+        }
+    }
 
     const PORTS: [u16; 2] = [9000, 9001];
 

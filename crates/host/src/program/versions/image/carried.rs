@@ -39,9 +39,11 @@ pub(crate) struct CarriedFiles(BTreeMap<String, OfWorker>);
 #[derive(Debug, BorshDeserialize, BorshSerialize)]
 struct OfWorker {
     settings: Digest,
-    /// Each path, with its mode and its bytes.
-    files: BTreeMap<Vec<u8>, (u32, Vec<u8>)>,
+    files: FilesByPath,
 }
+
+/// Each path, with its mode and its bytes.
+type FilesByPath = BTreeMap<Vec<u8>, (u32, Vec<u8>)>;
 
 /// The overlay of a worker.
 #[derive(Clone, Debug)]
@@ -131,7 +133,7 @@ impl WorkerFiles {
     }
 
     /// Every process must have ended, so that no path can become a link.
-    fn read(&self) -> io::Result<BTreeMap<Vec<u8>, (u32, Vec<u8>)>> {
+    fn read(&self) -> io::Result<FilesByPath> {
         let mut all = BTreeMap::new();
         for path in self.list().intersection(&noted_in(&self.home)) {
             let file = files::changes(&self.home).join(path);
