@@ -81,7 +81,8 @@ mod tests {
 
     /// The first test key of RFC 8032.
     const BLOCK: &str = "header: Remote-User\norganisations:\n  Acme:\n    \
-        url: https://Notes.acme.example\n    keys: [11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=]\n";
+        url: https://Notes.acme.example\n    keys:\n      \
+        - 11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=\n";
 
     fn read_text(text: &str) -> Result<UserRules, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -112,7 +113,7 @@ mod tests {
             (BLOCK.replace("11qY", ""), "`quorate keygen` prints"),
             (format!("{BLOCK}  acme: {{url: 'http://a', keys: []}}"), "letter case"),
             (format!("{BLOCK}headers: [Authorization]"), "identifies people"),
-            (format!("{BLOCK}base_url: http://a/b"), "line 6, base_url: a URL is"),
+            (format!("{BLOCK}base_url: http://a/b"), "line 7, base_url: a URL is"),
             (format!("{BLOCK}public: static"), "a route is"),
         ] {
             let refusal = read_text(&text).unwrap_err();

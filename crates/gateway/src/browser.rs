@@ -61,7 +61,7 @@ pub(crate) fn as_page(
             "What you sent may have been saved. Please check that before you send it again."
         }
         (false, true) => "Nothing was saved. Please send it again in a moment.",
-        (false, false) => "Nothing was saved, because the site cannot take it in this form.",
+        (false, false) => "Nothing was saved, because the site cannot take this request.",
     };
     let title = response.status().canonical_reason().unwrap_or("Refused");
     let detail = html_escape::encode_text(&refusal.detail);

@@ -378,9 +378,10 @@ codes! {
          attribute, such as the login name, and let it overwrite the header.";
     USER_REQUIRED = 403 "user-required":
         "The running version has `users`, so the program gets only requests that a listed \
-         organisation has signed with a name in Signed-User, and reads of the public routes. It has \
-         not seen this one. Use your organisation's address. Operators: check that the sign-on \
-         sends the header of `quorate proxy --user-header`, and that `quorate status` lists your key.";
+         organisation has signed with a name in Signed-User, and reads of the public routes. It \
+         has not seen this one. Use your organisation's address. Operators: check that the sign-on \
+         sends the header of `quorate proxy --user-header`, and that `quorate status` lists your \
+         key.";
     FAULTS_REFUSED = 403 "faults-refused":
         "Faults can be injected only in development clusters, and never by a web page.";
     FAULT_MALFORMED = 400 "fault-malformed":

@@ -145,6 +145,8 @@ impl<U: Upstream> Handler for RelayHandler<U> {
         let proven = match relayed {
             Relayed::Proven(Proven { mut response, .. }) if self.sign_on.is_some() => {
                 SignOn::finish(&mut response);
+                // Any other origin is the relay's own, whose pages need no CORS.
+                let origin = origin.filter(|origin| writer.cors.allows(origin));
                 let plain = SequencerResponse { response, receipt_headers: Vec::new() };
                 return Ok((writer.sequenced(plain, head.method.as_str(), origin)?, in_flight));
             }

@@ -23,7 +23,7 @@ use quorate_system::locked;
 use quorate_types::{Refusal, Response};
 use std::{
     collections::{BTreeSet, HashSet},
-    sync::Mutex,
+    sync::{Mutex, Once},
 };
 
 /// The listener itself reads these.
@@ -57,18 +57,25 @@ pub struct SignOn {
     passed: Vec<HeaderName>,
     origins: Vec<String>,
     dropped: Mutex<HashSet<HeaderName>>,
+    missing_name: Once,
 }
 
 impl SignOn {
     /// `passed` are further headers for the program. The pages of `origins` may act for people.
     #[must_use]
     pub fn new(user_header: HeaderName, passed: Vec<HeaderName>, origins: Vec<String>) -> Self {
-        Self { user_header, passed, origins, dropped: Mutex::default() }
+        Self { user_header, passed, origins, dropped: Mutex::default(), missing_name: Once::new() }
     }
 
     /// Leaves only the headers that may be ordered, and names the person in `Signed-User`.
     pub(crate) fn filter(&self, head: &mut Parts) -> Result<(), Refusal> {
         let mut name = self.name_in(&head.headers)?;
+        if name.is_none() {
+            self.missing_name.call_once(|| {
+                let header = &self.user_header;
+                tracing::info!(%header, "a request lacks the name, which only public routes allow");
+            });
+        }
         if self.is_from_other_site(head) {
             if !matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
                 return Err(codes::ORIGIN_REFUSED.refusal("another site's page has sent this"));

@@ -2,11 +2,9 @@
 
 mod coding;
 pub(super) mod connection;
-pub(super) mod cookies;
 pub(super) mod foreign_text;
 mod git;
 mod in_flight;
 pub(super) mod instance;
 mod timed;
 pub(super) mod urls;
-pub(super) mod users;

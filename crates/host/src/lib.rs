@@ -61,7 +61,6 @@ pub use call::{
     foreign_text::header_warnings,
     instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     urls::client_url,
-    users::DOCTOR,
 };
 pub use epochs::{LaterEpoch, LaterEpochs};
 pub use json::canonical_json;

@@ -24,6 +24,7 @@
 //! | `mail_spool`, `mail_file` | keep its mail for the sender; carry that from its network |
 //! | `timer_file` | tells the tracer the time, and which timer fires |
 //! | `messages`, `image_parts`, `owners`, `exceptions` | what sandbox and tracer are told |
+//! | `people` | decides as whom a request reaches it, under the rule `users` |
 //! | `rules` | names the rules under which a version runs |
 //! | `subnet` | has the names and addresses in its own network |
 //! | `notices` | what the tracer tells operators |
@@ -48,6 +49,7 @@ mod messages;
 mod notices;
 mod output_files;
 mod owners;
+pub(crate) mod people;
 mod plan;
 mod port;
 mod preload;
@@ -77,6 +79,7 @@ pub use image_parts::FURTHER_FOLDER;
 pub use mail_spool::{MailSpool, SpooledMail};
 pub use notices::{CALLS_UNDETECTED, MissingPorts, Notice, NoticeBoard, OUTSIDE_CALL};
 pub use output_files::OutputFiles;
+pub use people::DOCTOR;
 pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};
 pub use port::Port;
 pub use rules::{

@@ -48,7 +48,7 @@ const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching statu
 const PROGRAM_LAYERS: &str = "running output_files report system states confinement versions \
                               store_folder plan address port error sandbox tracer clock_file \
                               preload request_starts mail_spool mail_file timer_file messages \
-                              image_parts owners exceptions rules subnet notices threads \
+                              image_parts owners exceptions people rules subnet notices threads \
                               descendants exits process_status files edition";
 
 /// The modules of `audit`, likewise.

@@ -176,7 +176,7 @@ impl Determinism {
             check_network(spec)?;
             note_if_untraced(spec.rules().has(Mechanism::Trace), console);
             if let Some(first) = spec.users.iter().flat_map(|it| it.organisations.keys()).next() {
-                let name = format!("{first}.{}", quorate_host::DOCTOR);
+                let name = format!("{first}.{}", quorate_host::program::DOCTOR);
                 progress::say(console, format!("all requests are those of the person {name}"));
             }
         }

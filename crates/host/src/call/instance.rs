@@ -14,12 +14,14 @@ use super::{
     foreign_text, git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
     timed::Transport,
-    users::{Head, Users},
 };
 use crate::{
     LaterEpochs, json,
     listener::{Listener, listeners_at},
-    program::{InstanceAddress, Pace, Program, Timeline, VersionRules},
+    program::{
+        InstanceAddress, Pace, Program, Timeline, VersionRules,
+        people::{Head, Users},
+    },
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};

@@ -28,6 +28,8 @@ use super::{
     address::AddressSearch,
     files::{self, file_times::FileTimes},
     messages::GuardMessage,
+    people::Users,
+    rules::mechanism::AGREED_PORT,
     sandbox::stop::Stopped,
     versions::{
         ProgramVersions,
@@ -38,10 +40,7 @@ use super::{
         },
     },
 };
-use crate::{
-    agreed::{self, AgreedValues},
-    call::users::Users,
-};
+use crate::agreed::{self, AgreedValues};
 use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart, RunningPart};
@@ -633,7 +632,9 @@ impl Program {
         self.plan.rules().image.as_ref()?;
         if self.wiring.has_own_network() {
             let listeners = self.wiring.view_of_program().list();
-            return listeners.iter().map(|listener| listener.address.port()).min();
+            // A program that asks for any free port gets a high one, and serves no HTTP there.
+            let ports = listeners.iter().map(|listener| listener.address.port());
+            return ports.filter(|port| *port < AGREED_PORT).min();
         }
         self.plan.notices.all().into_iter().find_map(|notice| match notice {
             Notice::OwnPort(port) => Some(port),

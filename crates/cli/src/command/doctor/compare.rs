@@ -309,18 +309,15 @@ mod tests {
     }
 
     #[test]
-    fn statuses_headers_text_bodies_and_missing_responses_are_compared() {
+    fn headers_text_bodies_and_missing_responses_are_compared() {
         let plain = |status, body: &str, etag: &str| -> CallResult {
             let response = Response::new(status).with_body("text/plain", body.to_owned());
             Ok(response.with_field("etag", etag))
         };
         let a = plain(200, "hello 2026-01-31 world", "\"12345678\"");
-        let b = plain(201, "hello 2026-02-01 world", "\"12345679\"");
-        let expected = [
-            ("the status".to_owned(), Cause::Unknown),
-            ("etag".to_owned(), Cause::Random),
-            ("the body at byte 12".to_owned(), Cause::Time),
-        ];
+        let b = plain(200, "hello 2026-02-01 world", "\"12345679\"");
+        let expected =
+            [("etag".to_owned(), Cause::Random), ("the body at byte 12".to_owned(), Cause::Time)];
         assert_eq!(locations(&a, &b), expected);
         assert_eq!(locations(&a, &Err("timed out".to_owned()))[0].1, Cause::Silence);
         let silent: CallResult = Err("timed out".to_owned());

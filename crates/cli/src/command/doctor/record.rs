@@ -118,9 +118,10 @@ async fn start(
     if !(adds_runtimes && settings.add_mechanisms(&runtimes)) {
         return Ok((instance, BTreeSet::new()));
     }
-    instance.stop().await;
+    settings.fit_start(instance.stop().await.start);
     let hint = "it started without `java` and `go`; name the other mechanisms with --agree";
-    Ok((launcher.instance(settings, 0).await.map_err(|it| it.hint(hint))?, runtimes))
+    let instance = launcher.first_instance(settings, console).await;
+    Ok((instance.map_err(|failure| failure.hint(hint))?, runtimes))
 }
 
 /// Returns the rules under which a program sees this host, which forms and redirects depend on.

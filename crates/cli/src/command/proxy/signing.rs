@@ -18,7 +18,8 @@ pub(super) struct SigningArguments {
     /// every request
     #[arg(long, value_name = "NAME", requires = "sign")]
     user_header: Option<HeaderName>,
-    /// A further header that is signed and passed on, as in `headers` of `users`. It may be repeated
+    /// A further header that is signed and passed on, as in `headers` of `users`. It may be
+    /// repeated
     #[arg(long, value_name = "NAME", requires = "sign")]
     pass_header: Vec<HeaderName>,
 }

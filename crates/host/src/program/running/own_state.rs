@@ -1,9 +1,10 @@
 //! Reads and writes what the replica itself keeps in a program's state.
 
 use super::{VersionRules, further::FurtherImages};
-use crate::{
-    call::cookies::CookieTable,
-    program::{FilesError, OwnFile, ProgramPlan, versions::image::carried::CarriedFiles},
+use crate::program::{
+    FilesError, ProgramPlan,
+    people::CookieTable,
+    versions::image::{carried::CarriedFiles, own_files::OwnFile},
 };
 use quorate_system::locked;
 use quorate_types::UnixMillis;

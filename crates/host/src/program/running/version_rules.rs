@@ -3,11 +3,11 @@
 use crate::{
     BodyRules,
     agreed::ProgramSecret,
-    call::{
-        cookies::CookieTable,
-        users::{Users, counts_cookies},
+    program::{
+        Mechanism, Profile,
+        edition::Behaviour,
+        people::{CookieTable, Users, counts_cookies},
     },
-    program::{Mechanism, Profile, edition::Behaviour},
 };
 use quorate_proof::sha256;
 use quorate_replica::instance::CallLog;

@@ -8,10 +8,11 @@ use super::{
     folders::{ProgramFolders, Walk, with_suffix},
 };
 use crate::program::{
-    ImageRules, OwnFile, ProgramPlan,
+    ImageRules, ProgramPlan,
     files::{self, ROOTS},
     image_parts::FURTHER_FOLDER,
     rules::mechanism::AGREED_HOME,
+    versions::image::own_files::OwnFile,
 };
 use quorate_gateway::{Audience, ProgramWarning};
 use std::{

@@ -196,8 +196,8 @@ impl ProgramVersions {
         rules[0].env_file != rules[1].env_file || old != new
     }
 
-    /// Returns what a stored version changes in its users, and in its bundle. `configured` is the interval of
-    /// checkpoints for a version that names none.
+    /// Returns what a stored version changes in its users and its bundle. `configured` is the
+    /// interval of checkpoints for a version that names none.
     pub fn changes(
         &self,
         [running, new]: [&Digest; 2],

@@ -1,7 +1,7 @@
 //! Carries the files that a worker creates at its start over to its next start.
 //!
 //! A scheduler notes its last runs in such a file, outside any volume. A container keeps that until
-//! it is created again. So does a worker here, or a daily job would wait longer than any checkpoint.
+//! it is created again. So does a worker here, or each checkpoint would put a daily job off.
 //!
 //! Only small files count, in folders that the image has. What a later job leaves behind is not
 //! among them, and neither is a tree that the entrypoint builds.

@@ -13,7 +13,10 @@
 //! Admission has verified the signature, and execution has refused a repeated or an old one.
 //! Logs replay through all of this, including the texts of the refusals.
 
-use super::cookies::CookieTable;
+mod cookies;
+
+pub(crate) use cookies::CookieTable;
+
 use crate::{
     program::{UserRules, rules::users::parse_key},
     route,
@@ -32,7 +35,7 @@ use std::{borrow::Cow, collections::HashMap};
 pub const DOCTOR: &str = "doctor";
 
 const UNSIGNED: &str = "this service takes only requests that an organisation has signed; open it \
-    at your own organisation's address";
+    at your own organisation's address, whose sign-on must send your name";
 const UNKNOWN_KEY: &str = "the running version does not list the key that has signed this request; \
     tell your organisation's operator";
 const NO_NAME: &str = "the signature does not cover a person's name in Signed-User";
