@@ -20,6 +20,7 @@ use std::{
     ffi::OsStr,
     fs::{self, Metadata, Permissions},
     io,
+    ops::Range,
     os::unix::{
         ffi::OsStrExt as _,
         fs::{MetadataExt as _, PermissionsExt as _},
@@ -141,7 +142,10 @@ impl WorkerFiles {
             // An empty file may be a mount point or a lock.
             if about.len() > 0 {
                 let mode = about.mode() & 0o777;
-                all.insert(path.as_os_str().as_bytes().to_vec(), (mode, fs::read(file)?));
+                all.insert(
+                    path.as_os_str().as_bytes().to_vec(),
+                    (mode, with_equal_id(fs::read(file)?)),
+                );
             }
         }
         Ok(all)
@@ -181,6 +185,29 @@ pub(super) fn can_be_carried(path: &Path, about: &Metadata) -> bool {
         && about.mode() & 0o400 != 0
         && !is_ignored(path, about)
         && path.extension().is_none_or(|extension| extension != "lock")
+}
+
+/// Berkeley DB gives each file an id, in which four bytes follow from an address on the stack. So
+/// those differ between instances, and nothing depends on them once the file is closed. Python's
+/// `shelve` writes such files on Debian.
+fn with_equal_id(mut bytes: Vec<u8>) -> Vec<u8> {
+    const HASH_AND_TREE: [u32; 2] = [0x06_1561, 0x05_3162];
+    const MAGIC: Range<usize> = 12..16;
+    const ID: Range<usize> = 52..72;
+    const FROM_ADDRESS: Range<usize> = 60..64;
+    const PAGE_BYTES_MIN: usize = 512;
+    let is_meta = |page: &[u8]| HASH_AND_TREE.iter().any(|it| it.to_le_bytes() == page[MAGIC]);
+    let Some(first) = bytes.get(..PAGE_BYTES_MIN).filter(|page| is_meta(page)) else {
+        return bytes;
+    };
+    let id = first[ID].to_vec();
+    // The library makes further pages from the first, so their unused part can repeat the id.
+    for page in bytes.chunks_exact_mut(PAGE_BYTES_MIN) {
+        if page[ID] == id {
+            page[FROM_ADDRESS].fill(0);
+        }
+    }
+    bytes
 }
 
 fn list_path(home: &Path) -> PathBuf {
@@ -268,6 +295,20 @@ mod tests {
         }
         let changed = WorkerFiles { settings: Digest([1; 32]), ..fixture.worker.clone() };
         assert!(fixture.restart(&changed).is_empty());
+    }
+
+    #[test]
+    fn two_files_of_berkeley_db_that_differ_only_by_an_address_are_kept_as_equal() {
+        let file = |magic: u32, address: u8| {
+            let mut page = vec![7; 4096];
+            page[60..64].fill(address);
+            let mut bytes = [&page[..], &[9; 4096], &page].concat();
+            bytes[12..16].copy_from_slice(&magic.to_le_bytes());
+            bytes
+        };
+        assert!(with_equal_id(file(0x06_1561, 1)) == with_equal_id(file(0x06_1561, 2)));
+        assert!(with_equal_id(file(1, 1)) == file(1, 1));
+        assert_eq!(with_equal_id(b"short".to_vec()), b"short");
     }
 
     #[test]
