@@ -43,7 +43,7 @@ const BROWSER_TIMEOUT: Duration = Duration::from_secs(300);
     quorate proxy --policy policy.txt --listen 127.0.0.1:9000 http://127.0.0.1:740{0,1,2,3}\n  \
     quorate proxy --policy policy.txt --wait final http://127.0.0.1:740{4,5}\n  \
     quorate proxy --policy policy.txt --listen unix:notes.sock --sign acme.key \\\n    \
-    --user-header X-Forwarded-User https://a.example https://b.example\n  \
+    --user-header X-User https://a.example https://b.example\n  \
     curl http://127.0.0.1:8400/kv/greeting\n\n\
     Clients need no change except to use the proxy's URL instead of the service's. They\n\
     receive only verified responses, and only the parts that the proof covers. Gateways are\n\
