@@ -203,7 +203,8 @@ impl Attempts {
     fn correct_clock(&mut self, agreed_s: u64) -> bool {
         // A signature from the future becomes valid later, perhaps after its key was forgotten.
         // Every member has it, and could then repeat a person's write.
-        let names_person = self.call.fields.iter().any(|it| it.0.eq_ignore_ascii_case(SIGNED_USER));
+        let names_person =
+            self.call.fields.iter().any(|(name, _)| name.eq_ignore_ascii_case(SIGNED_USER));
         if names_person && self.created_s > agreed_s {
             return false;
         }

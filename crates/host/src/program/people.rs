@@ -99,7 +99,8 @@ impl Users {
         let listed = signature.and_then(|signature| self.keys.get(&signature.key));
         if let Some((organisation, url)) = listed
             && let Some(signed) = signature.and_then(signed_components)
-            && let Some(name) = request.field(SIGNED_USER).filter(|_| signed.contains(&SIGNED_USER))
+            && signed.contains(&SIGNED_USER)
+            && let Some(name) = request.field(SIGNED_USER)
         {
             if !is_name(name) {
                 return Err(refusal(request, 400, "user-name", NAME_RULE));

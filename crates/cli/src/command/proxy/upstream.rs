@@ -175,7 +175,10 @@ impl Inner {
         let is_browser = request.signature.is_none() && is_browser_request(fields);
         let follow_up_time = if is_browser { self.follow_up_time } else { Duration::ZERO };
         let is_person = request.field(SIGNED_USER).is_some();
-        let client = self.signing_client.as_ref().filter(|_| is_person).unwrap_or(&self.client);
+        let client = match &self.signing_client {
+            Some(signing_client) if is_person => signing_client,
+            _ => &self.client,
+        };
         let call = call(request, &policy.origin().name, self.wait, form);
         let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);

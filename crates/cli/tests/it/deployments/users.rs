@@ -52,7 +52,8 @@ fn list_keys(user: &User, of_acme: &[&str]) {
 }
 
 fn start() -> Option<(Fixture, Dev)> {
-    let (user, line) = (User::new(), run_line()?);
+    let user = User::new();
+    let line = run_line()?;
     fs::create_dir(user.path("app")).unwrap();
     user.write("app/counter.py", NOTEBOOK);
     for name in ["acme", "next", "dyn"] {
