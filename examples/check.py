@@ -27,6 +27,7 @@ DOCTORS_COMMAND = re.compile(r"\nall responses were equal with:\n\n.*\n\n")
 # So does what it tries on the way.
 DOCTORS_PROGRESS = re.compile(
     r"trying |with that, |added --|\[[1-4]/4\] |starting the program|the first difference is in "
+    r"|a checkpoint has lost data, "
 )
 # Only a slow rehearsal is announced.
 REHEARSAL_NOTE = "the replica tries this on a copy of the data first"
