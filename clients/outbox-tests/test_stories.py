@@ -53,7 +53,7 @@ def test_the_copies_are_equal():
         packaged = CHECKOUT / "clients" / path
         assert packaged.read_bytes() == (examples / packaged.name).read_bytes()
     for recipe in (examples / "recipes.py").read_text().split("\n\n\n")[1:]:
-        assert recipe in (CHECKOUT / "docs/tasks/outside-calls.md").read_text()
+        assert recipe in (examples / "recipes.md").read_text()
 
 
 def test_a_waiting_call_and_the_call_of_its_result_keep_their_ids_in_a_recovery(shop):
