@@ -9,6 +9,11 @@
 //! With `--write`, `--only` replaces just the rows of the named bugs. `--seeds` limits the number
 //! of seeds, `--plans` selects one source of plans, and `--threads` sets the number of threads. It
 //! prints one line per bug, and exits with 1 if it misses a bug. `--first-seed` continues a search.
+//!
+//! The table is `crates/sim/seeded-bugs.tsv`. Under *where*, `types/tally.rs` means
+//! `crates/types/src/tally.rs`. *Plans* names a source of plans (`crates/sim/src/search/bugs.rs`).
+//! *Seeds* is the number of seeds that were needed, and *replicas* the size of the last one's
+//! cluster.
 
 use quorate_sim::search::bugs::{Finding, PlanSource, SEEDS_MAX, search};
 use quorate_types::bug::Bug;
@@ -20,7 +25,8 @@ use std::{
     process::ExitCode,
 };
 
-const TABLE: &str = "docs/internals/seeded-bugs.md";
+const TABLE: &str = "crates/sim/seeded-bugs.tsv";
+const HEADING: &str = "bug\tmistake\twhere\tplans\tseeds\treplicas\tfound by\n";
 
 /// A bug gets `SEEDS_FACTOR` times the seeds that the table records for it, and at least
 /// `SEEDS_MIN`, because every change to the plans changes what each seed does. If that fails, every
@@ -158,7 +164,7 @@ fn run(options: &Options) -> io::Result<usize> {
         println!("{bug}: seed {seed} of {deal}, {n} replicas, {message}");
         let (seeds, check, what) = (seed + 1, failure.violation.check, bug.what());
         let files = source_files(&root, bug)?.join(" ");
-        let row = format!("| `{bug}` | {what} | {files} | {deal} | {seeds} ({n}) | {check} |");
+        let row = format!("{bug}\t{what}\t{files}\t{deal}\t{seeds}\t{n}\t{check}");
         table.rows.insert(bug.name().to_owned(), row);
         if options.write {
             fs::write(root.join(TABLE), table.text())?;
@@ -168,10 +174,8 @@ fn run(options: &Options) -> io::Result<usize> {
     Ok(missed)
 }
 
-/// The page with the recorded results, which ends in a table with one row per bug.
+/// The recorded results, with one row per bug.
 struct Table {
-    /// The text up to the table's first row. It is written by hand.
-    introduction: String,
     rows: BTreeMap<String, String>,
 }
 
@@ -179,26 +183,21 @@ impl Table {
     fn read(path: &Path) -> io::Result<Self> {
         let text = fs::read_to_string(path)
             .map_err(|error| io::Error::other(format!("{TABLE}: {error}")))?;
-        let lines = text.split_inclusive('\n');
-        let introduction = lines.take_while(|line| !line.starts_with("| `")).collect();
-        let row = |line: &str| {
-            let name = line.strip_prefix("| `")?.split_once('`')?.0;
-            Some((name.to_owned(), line.to_owned()))
-        };
-        Ok(Self { introduction, rows: text.lines().filter_map(row).collect() })
+        let row = |line: &str| Some((line.split_once('\t')?.0.to_owned(), line.to_owned()));
+        Ok(Self { rows: text.lines().skip(1).filter_map(row).collect() })
     }
 
     /// Returns the source of plans that found a bug, and the number of seeds that it took.
     fn last_find(&self, bug: Bug) -> Option<(PlanSource, u64)> {
-        let mut cells = self.rows.get(bug.name())?.split('|').skip(4).map(str::trim);
+        let mut cells = self.rows.get(bug.name())?.split('\t').skip(3);
         let deal = PlanSource::named(cells.next()?)?;
-        Some((deal, cells.next()?.split(' ').next()?.parse().ok()?))
+        Some((deal, cells.next()?.parse().ok()?))
     }
 
-    /// Returns the page, with the rows in the order of `Bug::ALL`.
+    /// Returns the file, with the rows in the order of `Bug::ALL`.
     fn text(&self) -> String {
         let rows = Bug::ALL.iter().filter_map(|bug| self.rows.get(bug.name()));
-        rows.fold(self.introduction.clone(), |text, row| text + row + "\n")
+        rows.fold(HEADING.to_owned(), |text, row| text + row + "\n")
     }
 }
 
@@ -215,8 +214,7 @@ fn source_files(root: &Path, bug: Bug) -> io::Result<Vec<String>> {
                 && fs::read_to_string(&path)?.contains(&call)
             {
                 let name = path.strip_prefix(root).unwrap_or(&path).to_string_lossy();
-                let short = name.trim_start_matches("crates/").replace("/src/", "/");
-                files.push(format!("`{short}`"));
+                files.push(name.trim_start_matches("crates/").replace("/src/", "/"));
             }
         }
     }

@@ -14,10 +14,10 @@ fn bugs(code: &str) -> BTreeMap<&str, &str> {
 
 /// Maps the name in each row to the files that the row lists.
 fn rows(table: &str) -> BTreeMap<&str, BTreeSet<&str>> {
-    let rows = table.lines().filter_map(|line| {
-        let mut cells = line.strip_prefix("| `")?.split(" | ");
-        let (name, _) = (cells.next()?.strip_suffix('`')?, cells.next()?);
-        Some((name, cells.next()?.split('`').skip(1).step_by(2).collect()))
+    let rows = table.lines().skip(1).filter_map(|line| {
+        let mut cells = line.split('\t');
+        let name = cells.next()?;
+        Some((name, cells.nth(1)?.split(' ').collect()))
     });
     rows.collect()
 }
@@ -56,7 +56,7 @@ fn mismatches(table: &str, code: &str, sources: &[TextFile]) -> Vec<String> {
 
 #[test]
 fn the_table_of_seeded_bugs_matches_the_code() {
-    let (table, code) = (read("docs/internals/seeded-bugs.md"), read("crates/types/src/bug.rs"));
+    let (table, code) = (read("crates/sim/seeded-bugs.tsv"), read("crates/types/src/bug.rs"));
     assert!(bugs(&code).len() >= 40, "only {} bugs were seen", bugs(&code).len());
     assert_none(
         mismatches(&table, &code, &files(".rs")),
@@ -69,7 +69,7 @@ fn a_bug_without_a_row_and_a_row_without_a_bug_are_noticed() {
     let source = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
     let sources = [source("crates/a/src/b.rs", "if seeded(Bug::One) {}"), source("c.rs", "")];
     let code = "    /// What.\n    One = \"one\",\n";
-    let table = "| bug | what |\n|---|---|\n| `one` | What. | `a/b.rs` | swarm | 1 (4) | state |\n";
+    let table = "bug\tmistake\twhere\none\tWhat.\ta/b.rs\tswarm\t1\t4\tstate\n";
     assert_eq!(mismatches(table, code, &sources), [""; 0]);
     assert_eq!(mismatches(table, "", &sources).len(), 1);
     assert_eq!(mismatches("", code, &sources).len(), 1);
