@@ -126,7 +126,7 @@ pub(crate) enum Command {
     Policy(policy::PolicyCommand),
     /// Create a key for signing requests
     Keygen(keygen::Keygen),
-    /// Explain an error code
+    /// Explain an error code, a setting or a metric
     Explain(explain::Explain),
     /// Print a completion script for a shell
     Completions(completions::Completions),

@@ -1,9 +1,11 @@
 //! Defines and checks `quorate.toml`, which describes a replica or a sequencer, and its cluster.
 //!
-//! [`ConfigFile`] mirrors the text. The doc comments of its fields and tables become
-//! `docs/reference/configuration.md`, so they are written for operators. [`Config`] holds only
-//! valid settings: a committee that can form a quorum, members with distinct names and keys, and
-//! addresses that parse.
+//! [`ConfigFile`] mirrors the text. The doc comments of its fields and tables are what
+//! `quorate explain --keys` prints, so they are written for operators. After you change one, run
+//! `QUORATE_UPDATE=1 cargo test -p quorate-config reference`.
+//!
+//! [`Config`] holds only valid settings: a committee that can form a quorum, members with distinct
+//! names and keys, and addresses that parse.
 
 mod bounds;
 mod counter;
@@ -108,8 +110,8 @@ pub struct ConfigFile {
     /// With 1, the service and the proof name a request's signer, and a signature can forbid
     /// unsigned headers. Chains created by 0.3.0 or earlier lack it. Fixed.
     pub request_rules: Option<u32>,
-    /// The version of the [stricter rules](../internals/formats.md#hardening), mainly against a
-    /// faulty gateway or primary. Chains created by 0.4.0 or earlier lack it. Fixed.
+    /// The version of the stricter rules, mainly against a faulty gateway or primary. Chains
+    /// created by 0.4.0 or earlier lack it. Fixed.
     pub hardening: Option<u32>,
     /// This replica's `id` in `[[members]]`. Required, except in a sequencer's file.
     pub replica: Option<u16>,
@@ -119,11 +121,11 @@ pub struct ConfigFile {
     /// disks. Otherwise a request can be lost if both lose power.
     pub synced: Option<bool>,
     /// `pbft`, or `dqpbft`, in which every replica proposes. `linear-pbft` and `linear-dqpbft` are
-    /// their variants for [large clusters](../modes/large.md). With [trusted
-    /// counters](../modes/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
-    /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
-    /// beside each replica, 100 ports above `listen.replica`. `steward` divides the replicas into
-    /// [sites](../modes/sites.md). `ring` has an [ordering group](../modes/ring.md). Fixed.
+    /// their variants for large clusters (`docs/modes/large.md`). With trusted counters
+    /// (`docs/modes/trusted-counters.md`), 2f+1 replicas suffice: `hybster` and `dqhybster`, or
+    /// `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs beside
+    /// each replica, 100 ports above `listen.replica`. `steward` divides the replicas into sites
+    /// (`docs/modes/sites.md`). `ring` has an ordering group (`docs/modes/ring.md`). Fixed.
     #[serde(default = "default_engine")]
     pub engine: String,
     /// `kv`, `cart`, a Rust service in the binary, `program` (see `copy.run`), or the

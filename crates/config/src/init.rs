@@ -794,7 +794,7 @@ pub(crate) fn config_text_with(file: &ConfigFile, states_body_limit: bool) -> St
     let text = toml::to_string(&written);
     format!(
         "# The configuration of one {role}. Omitted settings have their defaults.\n\
-         # docs/reference/configuration.md lists them all.\n\n{}{limits}",
+         # `quorate explain --keys` lists them all.\n\n{}{limits}",
         text.unwrap_or_default().replacen("\n[copy]\nrun = ", FIRST_VERSION_NOTE, 1)
     )
 }

@@ -38,7 +38,7 @@ pub struct MemberFile {
     pub tls: String,
     /// The SHA-256 of its share of the common secret, in hex. Older clusters have none.
     pub share: Option<String>,
-    /// Its key for [aggregate proofs](../modes/large.md#aggregate-proofs), if the chain has them.
+    /// Its key for aggregate proofs (`docs/modes/large.md`), if the chain has them.
     pub aggregate: Option<String>,
     /// In a membership config: the cosigner key that this member had before it rotated its keys.
     pub renews: Option<String>,

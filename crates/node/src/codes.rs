@@ -11,7 +11,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The configuration file does not exist, is not readable, or is not UTF-8 text.";
     "config-syntax":
         "The configuration is not TOML, or a key is missing, unknown or of the wrong type. The \
-         message shows the line. docs/reference/configuration.md lists every key.";
+         message shows the line. `quorate explain --keys` lists every key.";
     "config-value": "A key of the configuration has a value that it does not accept.";
     "config-out-of-bounds": "A number in the configuration is outside its allowed range.";
     "config-duplicate-id": "Two members have the same id. Ids count from 0.";

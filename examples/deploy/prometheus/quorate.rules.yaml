@@ -1,6 +1,6 @@
 # Each alert uses the metrics of a single replica or sequencer, so an organisation can evaluate it
-# on its own. prometheus.yml shows how to load this file. docs/reference/metrics.md explains the
-# metrics. A test checks that the alerts use only metrics from that page.
+# on its own. prometheus.yml shows how to load this file. `quorate explain NAME` explains the
+# metrics. A test checks that the alerts use only metrics that it knows.
 groups:
   - name: quorate
     rules:

@@ -5,8 +5,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 fn documented_metrics() -> BTreeSet<String> {
-    let name = |line: &str| Some(line.strip_prefix("| `")?.split('`').next()?.to_owned());
-    read("docs/reference/metrics.md").lines().filter_map(name).collect()
+    let table = |process| read(&format!("crates/cli/src/command/explain/{process}-metrics.tsv"));
+    let name = |line: &str| Some(line.split_once('\t')?.0.to_owned());
+    ["replica", "sequencer"].map(table).concat().lines().filter_map(name).collect()
 }
 
 #[test]
@@ -22,7 +23,7 @@ fn the_dashboard_shows_only_documented_metrics() {
         let used = metrics_in(expression);
         assert!(!used.is_empty(), "{expression}");
         for metric in used {
-            assert!(known.contains(metric), "{metric} is not in docs/reference/metrics.md");
+            assert!(known.contains(metric), "`quorate explain` does not know {metric}");
         }
     }
     let ids: BTreeSet<_> = panels.iter().map(|panel| panel["id"].as_u64().unwrap()).collect();
@@ -49,7 +50,7 @@ fn alerts_use_documented_metrics_of_a_single_replica() {
         let used = metrics_in(expression);
         assert!(!used.is_empty() || expression.starts_with("up{"), "{expression}");
         for metric in used {
-            assert!(known.contains(metric), "{metric} is not in docs/reference/metrics.md");
+            assert!(known.contains(metric), "`quorate explain` does not know {metric}");
         }
         let aggregations = ["sum", "count", "avg", "min(", "max("];
         assert!(

@@ -1,4 +1,4 @@
-//! `quorate explain CODE`: explains an error code.
+//! `quorate explain NAME`: explains an error code, a key of the configuration, or a metric.
 
 /// Builds a slice of `(code, explanation)` pairs.
 macro_rules! table {
@@ -6,19 +6,30 @@ macro_rules! table {
 }
 
 mod codes;
+mod entries;
 mod tiers;
 
 use crate::{Console, Exit, Failure};
+use entries::Entry;
 use std::collections::BTreeMap;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate explain not-in-log\n  \
     quorate explain --output json certify-timeout\n  \
+    quorate explain log.keep_days\n  \
+    quorate explain '[limits]' # a whole table of quorate.toml\n  \
+    quorate explain quorate_ready\n  \
     quorate explain            # all codes")]
 pub(crate) struct Explain {
-    /// The code from `error[CODE]` or from a problem document. Without it, list all codes
-    code: Option<String>,
+    /// An error code, a key or table of quorate.toml, or a metric. Without it, list all codes
+    name: Option<String>,
+    /// List all keys of quorate.toml, with their defaults
+    #[arg(long, conflicts_with_all = ["name", "metrics"])]
+    keys: bool,
+    /// List all metrics of replicas and sequencers
+    #[arg(long, conflicts_with = "name")]
+    metrics: bool,
 }
 
 /// The explanation of a code. Gateways and replicas have their own tables, and a code that is in
@@ -31,25 +42,50 @@ struct Explanation {
 
 impl Explain {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let all = explanations();
-        let Some(code) = self.code else {
-            for entry in &all {
-                console
-                    .result(&entry.json(), format_args!("{:<28} {}", entry.name, entry.summary()));
-            }
-            return Ok(Exit::Done);
-        };
-        let name = code.trim().trim_start_matches("error[").trim_end_matches(']');
-        let Some(explanation) = all.iter().find(|it| it.name == name) else {
-            let closest = nearest(name, &all).map(|it| format!("`{it}` is the closest match; "));
-            let hint = closest.unwrap_or_default() + "`quorate explain` lists all codes";
-            let message = format!("there is no error code `{name}`");
-            return Err(Failure::usage("code-unknown", message).hint(hint));
-        };
-        let status = explanation.status.map_or_else(String::new, |it| format!(" (status {it})"));
-        let text = wrap(&explanation.paragraphs.join("\n\n"), 88);
-        console.result(&explanation.json(), format_args!("{name}{status}\n\n{text}"));
+        match self.name {
+            Some(name) => explain(&name, console)?,
+            None if self.keys => print_entries(&entries::keys(), console),
+            None if self.metrics => print_entries(&entries::metrics(), console),
+            None => list_codes(console),
+        }
         Ok(Exit::Done)
+    }
+}
+
+fn list_codes(console: &Console) {
+    for code in explanations() {
+        console.result(&code.json(), format_args!("{:<28} {}", code.name, code.summary()));
+    }
+}
+
+/// Prints the code with this name, or else the keys or metrics that have it. `listen` is both a
+/// code and a table, so a table may be written as `[listen]`.
+fn explain(name: &str, console: &Console) -> Result<(), Failure> {
+    let name = name.trim();
+    let name = name.strip_prefix("error[").map_or(name, |code| code.trim_end_matches(']'));
+    let codes = explanations();
+    if let Some(code) = codes.iter().find(|code| code.name == name) {
+        let status = code.status.map_or_else(String::new, |it| format!(" (status {it})"));
+        let text = wrap(&code.paragraphs.join("\n\n"), 88);
+        console.result(&code.json(), format_args!("{name}{status}\n\n{text}"));
+        return Ok(());
+    }
+    let entries = entries::named(name.trim_matches(['[', ']']));
+    if entries.is_empty() {
+        let closest = nearest(name, &codes).map(|it| format!("`{it}` is the closest match; "));
+        let lists = "`quorate explain` lists all codes; --keys and --metrics list the others";
+        let message = format!("there is no error code, key or metric `{name}`");
+        let hint = closest.unwrap_or_default() + lists;
+        return Err(Failure::usage("code-unknown", message).hint(hint));
+    }
+    print_entries(&entries, console);
+    Ok(())
+}
+
+fn print_entries(entries: &[Entry], console: &Console) {
+    for Entry { name, facts, meaning, json } in entries {
+        let text = wrap(meaning, 84).replace('\n', "\n    ");
+        console.result(json, format_args!("{name} ({facts})\n    {text}"));
     }
 }
 
@@ -89,11 +125,12 @@ fn explanations() -> Vec<Explanation> {
     all.into_values().collect()
 }
 
-/// Returns the known code with the smallest edit distance, if it is close.
-fn nearest(name: &str, all: &[Explanation]) -> Option<&'static str> {
-    let near = |explanation: &&Explanation| strsim::levenshtein(name, explanation.name);
-    let best = all.iter().min_by_key(near)?;
-    (strsim::levenshtein(name, best.name) <= 3 || best.name.contains(name)).then_some(best.name)
+/// Returns the code, key or metric with the smallest edit distance, if it is close.
+fn nearest(name: &str, codes: &[Explanation]) -> Option<&'static str> {
+    let others = entries::all().into_iter().map(|entry| entry.name);
+    let known = codes.iter().map(|code| code.name).chain(others);
+    let best = known.min_by_key(|known| strsim::levenshtein(name, known))?;
+    (strsim::levenshtein(name, best) <= 3 || best.contains(name)).then_some(best)
 }
 
 fn wrap(text: &str, width: usize) -> String {
@@ -212,6 +249,7 @@ mod tests {
     fn the_nearest_code_is_suggested_for_a_misspelt_one() {
         let all = explanations();
         assert_eq!(nearest("not-in-lgo", &all), Some("not-in-log"));
+        assert_eq!(nearest("log.keep_day", &all), Some("log.keep_days"));
         assert_eq!(nearest("zzzzzzzzzzzz", &all), None);
     }
 

@@ -27,6 +27,36 @@ fn explain_lists_all_codes_and_suggests_a_similar_one_for_an_unknown_code() {
 }
 
 #[test]
+fn explain_describes_a_key_a_table_and_a_metric() {
+    let user = User::new();
+    let run = user.run(&["explain", "ordering.window"]).exits(0);
+    assert!(run.stdout.starts_with("ordering.window (integer, default 128)\n    The "), "{run:?}");
+    let key = user.run(&["explain", "genesis_ms", "--output", "json"]).exits(0).json();
+    assert_eq!(key["key"], "genesis_ms");
+    assert_eq!(key["required"], true);
+    let run = user.run(&["explain", "[listen]"]).exits(0);
+    assert!(run.stdout.contains("\nlisten.gateway (IP:PORT, required)\n"), "{run:?}");
+    let metric = user.run(&["explain", "quorate_ready", "--output", "json"]).exits(0).json();
+    assert_eq!(metric["type"], "gauge");
+    assert_eq!(metric["process"], "replica");
+}
+
+#[test]
+fn explain_lists_all_keys_or_all_metrics() {
+    let user = User::new();
+    for (flag, entry) in [
+        ("--keys", "\ncopy.run (string, no default)\n"),
+        ("--metrics", "\nquorate_layer2_leading (gauge of a sequencer)\n"),
+    ] {
+        let list = user.run(&["explain", flag]).exits(0).stdout;
+        assert!(list.contains(entry), "{list}");
+        assert!(list.lines().filter(|line| !line.starts_with(' ')).count() > 80, "{list}");
+        assert!(list.lines().all(|line| line.len() <= 100), "{list}");
+        user.run(&["explain", flag, "not-in-log"]).exits(2);
+    }
+}
+
+#[test]
 fn completions_are_written_for_every_shell() {
     let user = User::new();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {

@@ -1,5 +1,5 @@
-//! Checks that `/metrics` matches docs/reference/metrics.md. The page decides where each row goes,
-//! and `QUORATE_UPDATE=1` fills the rows in from the help texts.
+//! Checks that `quorate explain` knows exactly the metrics of `/metrics`. With `QUORATE_UPDATE=1`,
+//! the tests write its tables from the help texts.
 
 use crate::{
     binary::User,
@@ -13,19 +13,19 @@ use std::{
     path::Path,
 };
 
-/// Returns the page's row for each metric in a text, by the name of its samples.
+/// Returns the table's line for each metric in a text, by the name of its samples.
 fn rows_of(text: &str) -> BTreeMap<&str, String> {
     let after =
         |prefix| text.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '));
     let rows = after("# HELP ").zip(after("# TYPE ")).map(|((name, help), (_, kind))| {
-        (name, format!("| `{name}` | {kind} | {} |", help.trim_end_matches('.')))
+        (name, format!("{name}\t{kind}\t{}\n", help.trim_end_matches('.')))
     });
     rows.collect()
 }
 
-/// Checks that the page lists exactly these metrics for a sequencer, or else for a replica.
+/// Checks that `explain` lists exactly these metrics for a sequencer, or else for a replica.
 pub(crate) fn check_documented(text: &str, of_sequencer: bool) {
-    let mut rows = rows_of(text);
+    let rows = rows_of(text);
     assert!(rows.len() >= 20, "{text}");
     for sample in text.lines().filter(|line| !line.starts_with('#')) {
         assert!(
@@ -33,24 +33,15 @@ pub(crate) fn check_documented(text: &str, of_sequencer: bool) {
             "{sample} has no help"
         );
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
-    let (written, mut page, mut section) = (fs::read_to_string(&path).unwrap(), String::new(), "");
-    for line in written.lines() {
-        section = line.strip_prefix("## ").unwrap_or(section);
-        if line.starts_with("| `quorate_") && (section == "Sequencers") == of_sequencer {
-            let name = line.split('`').nth(1).unwrap();
-            page += &rows.remove(name).unwrap_or_else(|| panic!("remove this row: {line}"));
-        } else {
-            page += line;
-        }
-        page.push('\n');
-    }
-    assert!(rows.is_empty(), "add these rows: {rows:#?}");
+    let process = if of_sequencer { "sequencer" } else { "replica" };
+    let file = format!("src/command/explain/{process}-metrics.tsv");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(&file);
+    let table = "metric\ttype\tmeaning\n".to_owned() + &rows.into_values().collect::<String>();
     if std::env::var_os("QUORATE_UPDATE").is_some() {
-        fs::write(&path, &page).unwrap();
-    } else {
-        assert!(page == written, "metrics.md is out of date; run this test with QUORATE_UPDATE=1");
+        fs::write(&path, &table).unwrap();
     }
+    let written = fs::read_to_string(&path).unwrap();
+    assert!(written == table, "{file} is out of date; run this test with QUORATE_UPDATE=1");
 }
 
 /// Fetches the metrics from the operations listener at this URL.

@@ -19,8 +19,8 @@ use std::{
 /// Where the service `kv` has its tenants.
 pub(crate) const KV_TENANTS: &str = "path:/kv/{tenant}";
 
-/// Only in a chain with [groups](../modes/groups.md). `[[members]]` then lists this group, and the
-/// file that `policy` names has the policies of all groups.
+/// Only in a chain with groups (`docs/modes/groups.md`). `[[members]]` then lists this group, and
+/// the file that `policy` names has the policies of all groups.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct GroupsTable {

@@ -45,17 +45,17 @@ pub struct InstanceTable {
     /// replica's id, and `{dir}` its working folder. Sequencers are numbered after the replicas.
     /// For an image, it is a JSON list of words. Without it, a replica fetches the first version.
     pub run: Option<String>,
-    /// The runtime profile of the program's first version: `folder` lets [checkpoints change
-    /// nothing](programs.md#what-a-checkpoint-keeps), and `contained` stores linked folders with
-    /// the version. The mechanisms of `--agree`, `edition-N` and `own-port-N` give instances [equal
-    /// surroundings](../tasks/determinism.md). Fixed; `deploy --agree` sets those of later ones.
+    /// The runtime profile of the program's first version: `folder` lets checkpoints change nothing
+    /// (`docs/reference/programs.md`), and `contained` stores linked folders with the version. The
+    /// mechanisms of `--agree`, `edition-N` and `own-port-N` give instances equal surroundings
+    /// (`docs/tasks/determinism.md`). Fixed; `deploy --agree` sets those of later ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agree: Vec<String>,
     /// What the first version replaces in response bodies: tables with `route`, `text` or `json`,
     /// and `with`, as for `--replace-text` and `--replace-json`. Fixed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replace: Vec<quorate_host::BodyRule>,
-    /// The routes whose reads a second instance answers [without ordering](../tasks/reads.md):
+    /// The routes whose reads a second instance answers without ordering (`docs/tasks/reads.md`):
     /// paths, which may end with `*`. They must change nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub read_routes: Vec<String>,
@@ -67,8 +67,8 @@ pub struct InstanceTable {
     pub root: Option<PathBuf>,
     /// The file with the first version's variables. `agree` has their hash, as `env-file-HASH`.
     pub env_file: Option<PathBuf>,
-    /// The file with the settings and the mounted files of the first version's
-    /// [services](compose.md). `agree` has its hash, as `bundle-HASH`.
+    /// The file with the settings and the mounted files of the first version's services
+    /// (`docs/reference/compose.md`). `agree` has its hash, as `bundle-HASH`.
     pub bundle: Option<PathBuf>,
     /// The archives of the first version's further images, by their names. `agree` has their order,
     /// as `with-NAME=ID`, and their volumes, as `with-NAME=PATH`.
@@ -81,7 +81,7 @@ pub struct InstanceTable {
     /// `dump-HASH` or `dump-NAME=HASH`, beside `dump-entries-N`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dump_scripts: Vec<PathBuf>,
-    /// Whether the replica exchanges [decided versions](programs.md#fetch-a-version) with the other
+    /// Whether the replica exchanges decided versions (`docs/reference/programs.md`) with the other
     /// members, including their variables. `both` sends and fetches them, and `send` only sends.
     /// With either, it deletes unused versions. `init` and `join` write `both`.
     pub share_versions: Option<ShareVersions>,
@@ -104,11 +104,11 @@ pub struct InstanceTable {
     pub checkpoint_entries: Option<u64>,
     /// The routes whose data a checkpoint may lose, each with the paths below it. A path without
     /// the first slash names a folder outside an image's volumes. With `/`, the replica votes for
-    /// checkpoints without a [rehearsal](rehearsals.md).
+    /// checkpoints without a rehearsal (`docs/reference/programs.md`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub discard: Vec<String>,
-    /// Extra paths that the [sandbox](sandbox.md) lets the program read or connect to. Replicas'
-    /// keys and data stay closed.
+    /// Extra paths that the sandbox (`docs/reference/sandbox.md`) lets the program read or connect
+    /// to. Replicas' keys and data stay closed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open: Vec<PathBuf>,
     /// What the program may use where the sandbox has no namespaces to confine it: `file-modes`,

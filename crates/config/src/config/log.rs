@@ -15,7 +15,7 @@ pub struct LogTable {
     /// How many days to keep them: 1 to 100,000. Both this clock and the newest entry's time must
     /// be that much later, so an idle chain keeps them until its next entry.
     pub keep_days: Option<u64>,
-    /// After how many days to [erase](../tasks/erase.md) them, even on an idle chain, and
+    /// After how many days to erase (`docs/tasks/erase.md`) them, even on an idle chain, and
     /// although retries and lagging replicas could use them: 1 to 100,000.
     pub erase_after_days: Option<u64>,
     /// Their maximum total size, at least 64 KiB. The oldest are pruned first.

@@ -1,5 +1,6 @@
-//! Generates `docs/reference/configuration.md` from the doc comments of the configuration's
-//! structs, so that the page always matches the code.
+//! Generates the table of keys that `quorate explain` prints, from the doc comments of the
+//! configuration's structs. The table is committed, because a packaged crate cannot read the
+//! sources of another.
 
 use super::{InstanceTable, Limits, LogTable, OrderingTable, SnapshotsTable, Thresholds};
 use std::fmt::Write as _;
@@ -8,38 +9,38 @@ use std::fmt::Write as _;
 struct Section {
     source: &'static str,
     name: &'static str,
+    /// What precedes the names of its keys, before a dot. It is empty at the top level.
     table: &'static str,
     defaults: toml::Table,
 }
 
 struct Field {
     name: String,
-    /// The type as the page shows it, or `None` for a table.
+    /// The type as `explain` shows it, or `None` for a table.
     kind: Option<&'static str>,
     docs: String,
     optional: bool,
 }
 
-/// Returns the text of the page.
-pub(super) fn reference() -> String {
-    let mut text = "# Configuration reference\n\n\
-         `quorate init` writes one `quorate.toml` per replica or sequencer. Unknown keys are \
-         errors. To regenerate this page from the code, run `QUORATE_UPDATE=1 cargo test -p \
-         quorate-config reference`.\n"
-        .to_owned();
+/// Returns one line for the file, for each table and for each key, with tabs between the cells.
+fn reference() -> String {
+    let mut text = "key\ttype\tdefault\tmeaning\n".to_owned();
     for section in sections() {
-        let _ = write!(text, "\n## {}\n\n", section.table);
         let (docs, fields) = parse_struct(section.source, section.name);
-        let _ = write!(text, "{docs}\n\n| key | type | default | meaning |\n|---|---|---|---|\n");
-        // Each table has its own section, so it needs no row.
+        let (title, prefix) = match section.table {
+            "" => ("quorate.toml\tfile".to_owned(), String::new()),
+            table => (format!("{table}\ttable"), format!("{table}.")),
+        };
+        let _ = writeln!(text, "{title}\t\t{docs}");
+        // Each table has its own section, so it needs no line as a field.
         for Field { name, kind, docs, optional } in fields {
             let Some(kind) = kind else { continue };
             let default = match section.defaults.get(&name) {
-                Some(value) => format!("`{value}`"),
+                Some(value) => value.to_string(),
                 None if optional => "none".to_owned(),
                 None => "required".to_owned(),
             };
-            let _ = writeln!(text, "| `{name}` | {kind} | {default} | {docs} |");
+            let _ = writeln!(text, "{prefix}{name}\t{kind}\t{default}\t{docs}");
         }
     }
     text
@@ -63,51 +64,51 @@ fn sections() -> Vec<Section> {
     let none = toml::Table::new;
     let section = |source, name, table, defaults| Section { source, name, table, defaults };
     vec![
-        section(CONFIG, "ConfigFile", "Top level", toml::from_str(root).unwrap()),
-        section(CONFIG, "ListenTable", "`[listen]`", none()),
-        section(CONFIG, "TlsTable", "`[tls]`", none()),
+        section(CONFIG, "ConfigFile", "", toml::from_str(root).unwrap()),
+        section(CONFIG, "ListenTable", "listen", none()),
+        section(CONFIG, "TlsTable", "tls", none()),
         section(
             CONFIG,
             "OrderingTable",
-            "`[ordering]`",
+            "ordering",
             toml::Table::try_from(OrderingTable::default()).unwrap(),
         ),
         section(
             CONFIG,
             "SnapshotsTable",
-            "`[snapshots]`",
+            "snapshots",
             toml::Table::try_from(SnapshotsTable::default()).unwrap(),
         ),
-        section(LOG, "LogTable", "`[log]`", toml::Table::try_from(LogTable::default()).unwrap()),
-        section(LIMITS, "Limits", "`[limits]`", toml::Table::try_from(limits).unwrap()),
+        section(LOG, "LogTable", "log", toml::Table::try_from(LogTable::default()).unwrap()),
+        section(LIMITS, "Limits", "limits", toml::Table::try_from(limits).unwrap()),
         section(
             INSTANCE,
             "InstanceTable",
-            "`[copy]`",
+            "copy",
             toml::Table::try_from(InstanceTable::default()).unwrap(),
         ),
         section(
             THRESHOLDS,
             "Thresholds",
-            "`[thresholds]`",
+            "thresholds",
             toml::Table::try_from(Thresholds::default()).unwrap(),
         ),
         section(
             include_str!("groups.rs"),
             "GroupsTable",
-            "`[groups]`",
+            "groups",
             toml::from_str("offset = 0").unwrap(),
         ),
-        section(OUTBOX, "OutboxTable", "`[outbox]`", none()),
+        section(OUTBOX, "OutboxTable", "outbox", none()),
         section(
             OUTBOX,
             "DestinationTable",
-            "`[outbox.destinations.NAME]`",
+            "outbox.destinations.NAME",
             toml::from_str("proof = true").unwrap(),
         ),
-        section(include_str!("mail.rs"), "MailTable", "`[mail]`", none()),
-        section(MEMBER, "MemberFile", "`[[members]]`", none()),
-        section(LAYER2, "SequencerTable", "`[[layer2_sequencers]]`", none()),
+        section(include_str!("mail.rs"), "MailTable", "mail", none()),
+        section(MEMBER, "MemberFile", "members", none()),
+        section(LAYER2, "SequencerTable", "layer2_sequencers", none()),
     ]
 }
 
@@ -135,7 +136,7 @@ fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
             renamed = name.map(|(name, _)| name).or(renamed);
         } else if let Some(field) = line.strip_prefix("pub ") {
             let (name, kind) = field.trim_end_matches(',').split_once(": ").unwrap();
-            let docs = field_docs.join(" ").replace('|', "\\|");
+            let docs = field_docs.join(" ");
             let name = renamed.take().unwrap_or(name).to_owned();
             optional |= has_defaults || kind.starts_with("Option<");
             fields.push(Field { name, kind: type_label(kind), docs, optional });
@@ -146,7 +147,7 @@ fn parse_struct(source: &str, name: &str) -> (String, Vec<Field>) {
     (docs.iter().map(|doc| doc.trim()).collect::<Vec<_>>().join(" "), fields)
 }
 
-/// Returns the name that the page gives a Rust type, or `None` for a table.
+/// Returns the name that `explain` gives a Rust type, or `None` for a table.
 fn type_label(kind: &str) -> Option<&'static str> {
     let optional = kind.strip_prefix("Option<").and_then(|kind| kind.strip_suffix('>'));
     Some(match optional.unwrap_or(kind) {
@@ -179,7 +180,7 @@ fn a_key_is_called_shared_only_if_the_links_compare_it() {
 
 #[test]
 fn the_configuration_reference_matches_the_code() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/src/command/explain/keys.tsv");
     let text = reference();
     if std::env::var_os("QUORATE_UPDATE").is_some() {
         std::fs::write(path, &text).unwrap();

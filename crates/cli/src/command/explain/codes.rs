@@ -608,7 +608,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The program registers a service under an invalid or duplicate name. Change the name that \
          it passes to `Program::service`.";
     "code-unknown":
-        "There is no such error code. `quorate explain` lists all codes.";
+        "There is no such error code, key or metric. `quorate explain` lists all codes. With \
+         `--keys` it lists the keys of the configuration, and with `--metrics` the metrics.";
     "runtime":
         "The operating system could not provide an event loop (epoll), a thread or a signal \
          handler. Usually the process has run out of file descriptors; raise the limit (`ulimit \

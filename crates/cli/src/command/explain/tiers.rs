@@ -9,7 +9,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          the policy.";
     "receipt-malformed":
         "A receipt is not in canonical form. It was changed or cut off; fetch it again. \
-         docs/internals/layer2.md describes soft and final receipts.";
+         docs/modes/layer2.md describes soft and final receipts.";
     "receipt-stranger":
         "A receipt names a signer that is not a sequencer in the policy, or names one signer \
          twice. Do not trust it; check that the policy is this chain's.";
