@@ -8,6 +8,18 @@
 //!
 //! It has no YAML, so a later release derives the same version. It comes from another organisation,
 //! so no name in it becomes a path, and its options pass the check of a Compose file's.
+//!
+//! # Format
+//!
+//! The archive is not compressed, and commands recognise it by the name of its first entry. The
+//! entries are in this order:
+//!
+//! - **`quorate-version.json`:** `format`; `bundle`, its hash; `program` and its `port`; by
+//!   service, `images` with their IDs, `named_ports` and `dumps`; and `options`, each with a list
+//!   of texts. A dump script is `{"name":NAME}` if it is built in or `none`, and otherwise
+//!   `{"text":TEXT}`.
+//! - **`bundle.json`:** the bundle.
+//! - **`images/ID`:** each image's archive, once, sorted by ID.
 
 use crate::{Application, Caller, Error, images, service::built_in_script};
 use quorate_host::program::{Bundle, DumpScript, Image, ProfileChange, parse_digest};

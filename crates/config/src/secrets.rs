@@ -1,4 +1,19 @@
 //! Writes and reads the private files in the `keys/` of a replica or a sequencer.
+//!
+//! `keys/` holds these files beside the replica's four keys:
+//!
+//! - `common.key` is the secret from which all instances derive their randomness. `share.key` is
+//!   this replica's share.
+//! - `secret-HASH/common.key` is a later common secret. HASH is the `secret` of its membership
+//!   config.
+//! - `next/` has the keys from `propose rotate`, until they replace the current ones.
+//! - `tls-before-EPOCH.key` is the TLS key from before a rotation.
+//! - `program.key` is what a sequencer gets instead: the programs' secret, which is derived from
+//!   `common.key`.
+//! - `voted.txt` records that the keys have voted, so that they never start again with an empty
+//!   vote log.
+//! - `cluster.txt` has the settings behind the fingerprint, and `data.txt` the last path of the
+//!   data folder.
 
 use quorate_crypto::{CommonSecret, KeyError, ReplicaKeys, Role, SecretKey, SecretShare};
 use quorate_system::files::{Staging, sync_parent};

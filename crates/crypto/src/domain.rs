@@ -1,4 +1,8 @@
 //! Domain separation, which binds a signature to one chain and one kind of statement.
+//!
+//! # Rule `votes-name-the-epoch`
+//!
+//! From epoch 1 on, every vote signs the policy's digest.
 
 use crate::{Claim, CounterKeys};
 use borsh::BorshSerialize;

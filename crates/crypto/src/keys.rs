@@ -13,6 +13,22 @@
 //! Reading tolerates an editor's changes: a byte-order mark, other line endings, upper-case digits.
 //! A file is never overwritten. The role and the public key in it reveal a file with the wrong name
 //! or a changed digit.
+//!
+//! # Roles
+//!
+//! All keys are Ed25519.
+//!
+//! - **`vote`** (`keys/vote.key`) signs the engine's messages, and deployments.
+//! - **`cosign`** (`keys/cosign.key`) signs log heads as a witness, accepted differences, and a
+//!   program's states.
+//! - **`log`** (`keys/log.key`) signs log heads as the log.
+//! - **`tls`** (`keys/tls.key`) signs links.
+//! - **`counter`** (from `quorate keygen --counter FILE`) signs a trusted counter's keys.
+//! - **`client`** (from `quorate keygen FILE`) signs requests.
+//! - **`client`** (a sequencer's `keys/seal.key`) signs its seals, deployments and backups.
+//!
+//! `[[members]]` in `quorate.toml` lists each replica's four public keys. The policy lists the
+//! cosign and log keys.
 
 use crate::{
     KeyLock,

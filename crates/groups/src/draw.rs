@@ -1,6 +1,17 @@
 //! Assigns nodes to groups, and members to halves, by a public seed.
 //!
 //! The seed must appear only after the keys were published. Nobody can check that here.
+//!
+//! # Format
+//!
+//! A member's *lot* is the SHA-256 of `quorate-draw/1 PURPOSE SEED KEY`. The seed and the public
+//! cosign key are in lower-case hex. The membership config has the seed as `draw`.
+//!
+//! The result depends on PURPOSE:
+//!
+//! - **`group`:** A new member goes to the group that owns its lot, in hex, as a tenant.
+//! - **`half`:** The members are sorted by lot, which is also the order of their new ids. The first
+//!   ⌈n / 2⌉ form the first half.
 
 use quorate_proof::{GroupId, sha256};
 use quorate_types::{Digest, PublicKey};

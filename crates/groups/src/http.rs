@@ -1,4 +1,30 @@
 //! The members' requests to the ordering group, as HTTP.
+//!
+//! # Requests
+//!
+//! Bodies are in Borsh.
+//!
+//! - **`POST /groups/GROUP/polls`** has this body: a list of at most WINDOW polls, each in the form
+//!   of a prepared certificate. The response is the group record.
+//! - **`POST /groups/GROUP/complaints`** has this body: (term, member, signature); the vote key
+//!   signs `quorate-ring-complaint/1` over the term. The response is the group record.
+//! - **`POST /groups/GROUP/epochs`** has this body: as text, a policy chain of the ended policy and
+//!   one epoch proof; at most 5 MiB. The response is 204.
+//! - **`GET /groups/GROUP`** has no body. The response is the group record.
+//! - **`GET /rounds`** has no body. The response is the last rounds in JSON, oldest first.
+//!
+//! Gateways refuse an invalid signature, a `GET` with a body, and any other request with 400
+//! `order-request`, without ordering it. If a Byzantine replica orders an invalid signature or an
+//! unknown request, that error is proven. A stale poll or complaint changes nothing, so only the
+//! gateway checks its signatures. A closed group's record can only be read, and a group that has
+//! split has none.
+//!
+//! **A group record** has the type `application/vnd.quorate.group-record`. It is the Borsh encoding
+//! of the group's origin, the term, its leader, the members that have led in this cycle, the term's
+//! last height, the ordered height, the last WINDOW digests with the oldest first, and the members
+//! that complain (`crates/protocol/src/wire/ring.rs`). From epoch 1 on, a space and the policy's
+//! digest in hex follow the origin. An epoch's first record has the end slot as its height, and no
+//! digests.
 
 use quorate_proof::{GroupId, PolicyChain};
 use quorate_protocol::wire::RingRequest;

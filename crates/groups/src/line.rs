@@ -1,5 +1,17 @@
 //! The lines in the ordering group's policy that name the groups which it serves, and the
 //! line with a group's vote keys.
+//!
+//! # Format
+//!
+//! Under `ring`, the ordering group's policy has one line for each first group. The digest and the
+//! keys are in lower-case hex, and the keys are in the order of the members' ids.
+//!
+//! ```text
+//! # quorate-ring/1 GROUP POLICY-DIGEST WINDOW TERM-BLOCKS VOTE-KEY..
+//! ```
+//!
+//! These lines never change. From epoch 1 on, a group's own policy has its keys, as
+//! `# quorate-votes/1 VOTE-KEY..`.
 
 use quorate_crypto::{VerifierError, VoteKeys};
 use quorate_proof::{CommentKind, GroupId, Policy};

@@ -1,5 +1,13 @@
 //! The current members of each group. The ordering group's policy names the first ones, and its
 //! state has those of later epochs (rule `one-successor`).
+//!
+//! # Rule `one-successor`
+//!
+//! A group's epoch ends only once, or a tenant could have two owners. So the ordering group takes
+//! the first proof of that end, and no later poll of that epoch. The next members start only when a
+//! group record names their policy. If a group is lost, the ordering group's operators may close
+//! it, and then no proof ends its epoch. They may also name one recovery from a backup, and then
+//! only that recovery does.
 
 use crate::{
     history::load,

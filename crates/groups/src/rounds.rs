@@ -1,4 +1,16 @@
 //! The service of the ordering group.
+//!
+//! # Format
+//!
+//! **A round** has `number`, `time` in Unix milliseconds, `seed`, `root` and `blocks`. Each block
+//! has `group`, `height` and `digest`, and they are sorted in that order. `root` is their Merkle
+//! root, hashed as in the log, with the text `GROUP HEIGHT DIGEST` as each leaf. No round is empty.
+//! If epochs began in it, `epochs` lists their `group`, `height` and `policy`. Each has the leaf
+//! `GROUP+ HEIGHT POLICY`, sorted with the blocks.
+//!
+//! **The leader seed** of round 0 is 32 zero bytes. Each later one is the SHA-256 of the previous
+//! round's seed and root. Member 0 leads term 0. Each later leader is the eligible member with the
+//! lowest SHA-256 of (seed, origin, new term, member) in Borsh.
 
 use crate::{
     RingError, RingLine,

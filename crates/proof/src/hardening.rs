@@ -10,6 +10,16 @@
 //!   the rules, a primary that orders such a *decoy* first makes them answer 422.
 //! - From version 2 on, replicas drop a response that they keep for retries after twelve hours.
 //!   Otherwise only later requests displace it, so a quiet chain cannot erase it.
+//!
+//! The first rule also covers a URL of the instance that spells the service's address differently,
+//! as `localhost` for `127.0.0.1`.
+//!
+//! After a decoy, the replay table records the request under the SHA-256 of
+//! `quorate-replay-displaced/1`, its salt and its full fingerprint.
+//!
+//! Under version 2, the replay table also drops kept responses by their age. Agreed time is divided
+//! into periods of six hours, and the first slot of each drops all from before the last one. If
+//! older ones remain, the key of 4 and eight zeros holds that slot's first index.
 
 use crate::CommentKind;
 /// The version of a chain's stricter rules.

@@ -31,6 +31,16 @@
 //! - An engine may leave the ordering to a program beside the replica ([`crate::orderer`]). It
 //!   sends requests as effects, and receives decisions as inputs.
 //! - No input from a peer causes a panic. A malformed one produces [`Effect::Accuse`] or nothing.
+//!
+//! # Rule `persist-before-sending`
+//!
+//! No effect after a `Persist` is carried out before that record is durable. So a restarted replica
+//! never contradicts a vote that it sent.
+//!
+//! # Rule `timely-proposals`
+//!
+//! A backup does not vote for a new proposal whose time is far from its clock. It suspects the
+//! primary only if the slot stays undecided, because a correct proposal can arrive late too.
 
 use crate::orderer::{FromOrderer, ToOrderer};
 use quorate_crypto::{

@@ -10,6 +10,26 @@
 //! Voters allow more age to a large request, to a request that is alone in its batch, and to a
 //! batch that a view change carries over. How much differs among them, so no such batch is
 //! evidence. That is why probes come in pairs.
+//!
+//! # Rule `clock-evidence`
+//!
+//! A replica reports its clock as wrong only if decided batches prove it. So no delay and no
+//! primary can blame a clock that is within 0.5 s of the voters'.
+//!
+//! Voters accept a batch only if its time is within 2 s of their clocks. So a replica compares
+//! decided batches with its own clock.
+//!
+//! - It reports its clock as **behind** if three in a row are dated over 2 s in its future, the
+//!   last by over 2.5 s.
+//! - Batches in its past prove nothing, because they may have been delayed. If they keep arriving
+//!   for 2 s, it orders two probes. It reports its clock as **ahead** if their batch is dated over
+//!   2.5 s before it made them.
+//! - That batch must be decided in the same view, and hold several items, none of 1 MiB or more.
+//!   Voters let other batches be older.
+//! - The probes' salts come from the replica's key, so no primary can propose a slot for their
+//!   batch in advance.
+//! - It orders no further probes while those wait, nor for 10 s, unless a report has ended
+//!   meanwhile. It orders none under `cometbft`, whose voters allow more age after failed rounds.
 
 use crate::{config::Config, pipeline::batch::transfer_time, reads::probe};
 use quorate_crypto::VoteSigner;

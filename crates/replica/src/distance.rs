@@ -1,4 +1,23 @@
 //! Knows which links are down, and how far away the peers are (rule `distant-timeouts`).
+//!
+//! # Rule `distant-timeouts`
+//!
+//! Timeouts grow with the measured round trips, so that distance alone causes no view change.
+//!
+//! A replica measures round trips by its links' TLS handshakes. It keeps each peer's lowest, so
+//! that a full link raises nothing.
+//!
+//! - Among the peers that it reaches, it takes the (f + 1)-th longest, which Byzantine peers cannot
+//!   raise above a correct peer's.
+//! - If the nearest quorum is further away, it takes that round trip, up to the configured timeout.
+//!   While it reaches no quorum, it keeps its last value.
+//!
+//! The *base timeout* of requests, reads and views is 16 such round trips, but between one and four
+//! configured timeouts. Failed views double it from there. A request also gets the round trips that
+//! idle TCP connections need for its size.
+//!
+//! The age that voters allow a proposal does not grow with distance, or a proposer could backdate
+//! it further. `steward`, `ring` and `cometbft` keep the configured timeout.
 
 use quorate_types::{
     Committee, ReplicaId,

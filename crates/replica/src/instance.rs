@@ -3,9 +3,13 @@
 //! The driver makes the calls, and tells an [`InstanceTracker`] what came of them. An instance
 //! whose state is unknown is *lost*. It serves nothing until the driver has restored it.
 //!
-//! While the reports on a slot travel, the instance may execute the next one (rule
-//! `execute-ahead`). The tracker holds those answers until the first slot is confirmed and the
-//! replica makes the same calls. So each report comes from the state that the log implies.
+//! # Rule `execute-ahead`
+//!
+//! While the replicas compare their answers to one slot, an instance may execute the next decided
+//! slot that has calls. The replica reports those answers only once the first slot is confirmed,
+//! and if it then makes the same calls. Otherwise it restores the instance, which executes them
+//! again. So each report comes from the state that the log implies. Nothing runs ahead across a
+//! deployment, a checkpoint, a snapshot or an epoch's end, or with layer 2.
 
 use crate::{ExecutionRules, answers::is_unanswered, differing_answer, was_called};
 use quorate_types::{

@@ -41,6 +41,21 @@
 //! program's [`mail`], and orders [`ticks`] for its timers.
 //! [`instance`] tells it whether the state of the service's instance can be trusted.
 //! Rules that comments cite by name are in `docs/internals/rules.md`.
+//!
+//! # Rule `no-forged-answer`
+//!
+//! With at most f Byzantine replicas, on any network, no two correct replicas execute different
+//! requests at one position, and no verifier accepts a wrong response.
+//!
+//! # Rule `no-lost-answer`
+//!
+//! A request with a proof took effect once, in log order. It survives f faulty replicas, including
+//! lost disks, and a power failure of all replicas.
+//!
+//! # Rule `stop-and-explain`
+//!
+//! A replica that cannot mask a fault, such as its own corrupt log or a failed sync, stops and
+//! gives the reason. It never answers wrongly.
 
 mod assemble;
 pub mod bodies;

@@ -13,6 +13,34 @@
 //! - **It begins mail only early in its turn,** so that its next note precedes the next turn.
 //!
 //! `SECURITY.md` states what this promises.
+//!
+//! # Rule `mail-turns`
+//!
+//! A turn lasts 45 s. Members take turns instead of claiming mail in the log, because one member
+//! could then hold all mail.
+//!
+//! A member connects to its relay before it orders its note. It goes by the note's logged time, so
+//! a wrong clock repeats nothing. It begins mail only in a turn's first 25 s. Relays may take
+//! minutes to confirm a mail that they have delivered. So a transfer that still runs after 30 s is
+//! noted as *slow*, and nobody begins that mail for ten minutes. A member that never gets the last
+//! reply never tries that mail again.
+//!
+//! Mail is durable in `data/mail` before each switch, because no replay repeats it afterwards. A
+//! member that has skipped entries may have missed notes, so it deletes its earlier mail.
+//!
+//! # Format
+//!
+//! - **A mail's call.** It is the last one that began before the mail was written. Mail of a start
+//!   belongs to the first call, and that of a switch's clean stop to the last. Mail of any other
+//!   stop is dropped.
+//! - **A recipient's ID.** It is (the entry's time: u64, tag: 16 bytes, number: u32). The tag
+//!   begins the HMAC-SHA-256 of the entry's index, a space and the address in lower case. The key
+//!   is `quorate-mail/1` and the program's secret. The number counts that call's earlier mails to
+//!   that address.
+//! - **A note.** It is `POST /.well-known/quorate/mail` with (replica: u16, up to 256 pairs of an
+//!   ID and 0 for sent or 1 for slow, signature), in Borsh. The cosign key signs the statement
+//!   `quorate-mail-note/1` over the policy's digest and the other values. Replicas answer 200, and
+//!   it is no call.
 
 mod book;
 mod note;

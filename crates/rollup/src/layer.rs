@@ -25,6 +25,25 @@
 //! No record may be promised under one version and executed under another. So the leader posts its
 //! tail first, and the step is accepted only when there is no pair and no notice period. The step
 //! begins a new term, which invalidates all earlier seals.
+//!
+//! # Rule `newest-state-leads`
+//!
+//! A sequencer may lead only if it names the base layer's current term, position and digest.
+//!
+//! # Rule `equivocation-bans`
+//!
+//! Evidence that a sequencer signed two orders or outcomes for one position in one term bans it.
+//!
+//! # Rule `tick-renews-once`
+//!
+//! From layer version 2, a tick renews the lease only if it names a newer log entry.
+//!
+//! # Rule `removal-gives-notice`
+//!
+//! A sequencer that the policy removes can neither claim the lead nor pair again, and its pair
+//! ends. It must still keep its promises. So it may post its tail during that pair's notice period,
+//! if any, and one further such period. After that, the base layer takes nothing from it.
+//! `crates/rollup/tests/it/epochs.rs` tests this.
 
 use crate::units::LayerTime;
 use borsh::{BorshDeserialize, BorshSerialize};

@@ -24,6 +24,15 @@
 //! | [`node`] | a sequencer with its client for the base layer, as drivers run it |
 //!
 //! The named rules that comments cite are in `docs/internals/rules.md`.
+//!
+//! # Terms of the rules
+//!
+//! The *base layer* is the cluster of replicas. Sequencers *post* their records to the base layer,
+//! each before its *deadline*. A record has a *position*, and is *final* once the base layer has
+//! executed it. The others are the *tail*, and a *soft receipt* promises that one of them will
+//! become final. The leader holds a *lease*, which it renews with *ticks*. It and a standby that
+//! co-signs its records are a *pair*. After a pair ends, both can still post during a *notice
+//! period*. These times are on the *layer clock*, which only the log's entries advance.
 
 pub mod accusation;
 pub mod answers;

@@ -1,4 +1,8 @@
 //! The unit that a sequencer orders: a request with a time and a deadline.
+//!
+//! With a program, a layer 2 record ends with the digest that the sequencer claims, and a batch's
+//! response has the line `unconfirmed`. From version 2 of the layer on, that response ends with the
+//! line `version`.
 
 use crate::units::LayerTime;
 use borsh::{BorshDeserialize, BorshSerialize};

@@ -3,6 +3,11 @@
 //! Only log entries advance the layer clock. With no sequencer and no client traffic, a forced
 //! request would never become due. A replica sees in its own log whether one waits, so a chain
 //! without forced requests gets no ticks.
+//!
+//! # Rule `tick-while-forced`
+//!
+//! Replicas order ticks while forced requests wait. Otherwise the layer clock of an idle chain
+//! would stop, and they would never become due.
 
 use crate::{
     derive::queued_request,

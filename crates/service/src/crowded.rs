@@ -9,6 +9,9 @@
 //! receiver fetches the bucket twice. The first pass keeps only keys and the hashes of values,
 //! which the bucket's size bounds. Reaching the start proves those records. The second pass takes
 //! the values that match them.
+//!
+//! A bucket is *crowded* if its keys, plus 36 bytes each, exceed 4 MiB. Its pages have 255 as their
+//! `levels`. State roots do not depend on any of this.
 
 use crate::{
     hash::{HEIGHT, Record, key_length, root_from_path, value_hash},

@@ -86,15 +86,45 @@ fn cited_rules(source: &str) -> impl Iterator<Item = &str> {
     names.filter(move |name| name.contains('-') && name.split('-').all(is_word))
 }
 
+/// Returns each rule of the index, with the file that states it. An item of the index has the path
+/// of a file, and then the names of its rules.
+fn indexed_rules(index: &str) -> Vec<(&str, &str)> {
+    let mut rules = Vec::new();
+    for item in index.lines().filter(|line| line.starts_with("- `")) {
+        let mut spans = item.split('`').skip(1).step_by(2);
+        let path = spans.next().unwrap();
+        rules.extend(spans.map(|name| (name, path)));
+    }
+    rules
+}
+
 #[test]
-fn every_cited_rule_has_a_row_in_the_list_of_rules() {
-    let (rules, mut missing) = (read(RULES), Vec::new());
-    let is_listed = |name: &&str| rules.contains(&format!("\n| `{name}` |"));
+fn every_cited_rule_is_in_the_index_of_rules() {
+    let index = read(RULES);
+    let rules = indexed_rules(&index);
+    let is_listed = |name: &&str| rules.iter().any(|(listed, _path)| listed == name);
+    let mut missing = Vec::new();
     for source in files(".rs").iter().filter(|source| source.path != file!()) {
         let names = cited_rules(&source.text).filter(|name| !is_listed(name));
         missing.extend(names.map(|name| format!("{}: {name}", source.path)));
     }
-    assert_none(missing, &format!("rules without a row in {RULES}"));
+    assert_none(missing, &format!("rules that {RULES} does not list"));
+}
+
+#[test]
+fn every_rule_of_the_index_is_in_the_module_comment_of_its_file() {
+    let index = read(RULES);
+    let rules = indexed_rules(&index);
+    assert!(rules.len() > 100, "only {} rules were seen", rules.len());
+    let mut missing = Vec::new();
+    for (name, path) in rules {
+        let source = read(path);
+        let comment = Vec::from_iter(source.lines().take_while(|line| line.starts_with("//!")));
+        if !cited_rules(&comment.join("\n")).any(|cited| cited == name) {
+            missing.push(format!("{path}: {name}"));
+        }
+    }
+    assert_none(missing, "rules that their module does not state");
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn each_figure_is_written_as_a_table_and_a_chart() {
 #[test]
 #[ignore = "slow"]
 fn the_manual_has_the_simulators_rates_for_the_dqbft_paper_slow() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/dqbft-figures.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../bench/simulated.md");
     let (user, page) = (User::new(), std::fs::read_to_string(page).unwrap().replace(',', ""));
     user.line("sim figure replicas --out to --replicas 301").fails(2, "sim-figure");
     user.line("sim figure replicas --out to --saturate --replicas 19,193,301 --engine destiny")

@@ -1,4 +1,8 @@
 //! Follows changes of members (rule `newest-policy-only`).
+//!
+//! # Rule `newest-policy-only`
+//!
+//! Live answers and certificates count only under the newest known policy.
 
 use super::{Client, LINKED_TIMEOUT_MIN, fetch_from};
 use crate::{

@@ -1,4 +1,11 @@
 //! Verifies the receipts of layer 2 while members change (rule `receipts-follow-epochs`).
+//!
+//! # Rule `receipts-follow-epochs`
+//!
+//! A client accepts a new soft receipt only under the newest policy that it knows. It verifies a
+//! final receipt under the policy of its batch's proof, unless it knew that policy to have ended
+//! when it made the request. So if a retry gets a proof by former members, only the sequencers'
+//! promise counts. `quorate receipt` fetches that proof, with a note.
 
 use super::{
     Client,

@@ -1,4 +1,22 @@
 //! The configuration of later epochs. A membership config overrides the members in `quorate.toml`.
+//!
+//! # Format
+//!
+//! A config is public, so `copy.agree` in its settings has zeros after `env-file-` and `bundle-`.
+//! Comparisons ignore those hashes on both sides.
+//!
+//! These keys are written only where they are used:
+//!
+//! - **`recovers`:** In a recovery, `SIZE ROOT` of the last head that survives. If the members
+//!   install a program's state, it is `SIZE ROOT ENTRY HASH`.
+//! - **`restarts`:** `true` in a split or a recovery of a program without layer 2. A version with
+//!   checkpoints takes one at the first index, and starts with this epoch's secret. From there on,
+//!   the seed of each start ends in ` policy DIGEST`.
+//! - **`rewinds`:** `true` in the ordering group, from the first replacement whose backup is not of
+//!   its group's last epoch. The policy then has `# quorate-rewinds/1`, and a named recovery may
+//!   follow any epoch of its group.
+//! - **`added_urls`:** All URLs that `propose renew --public-url` has added, in order. They also
+//!   extend a configured `public_urls`.
 
 use super::{
     Config, ConfigError, ConfigFile, Layer2Membership, halves::Half, public_urls, read_text,

@@ -1,4 +1,20 @@
 //! Defines a replica's `member.toml`, the public file that its organisation sends to the others.
+//!
+//! # Format
+//!
+//! A replica's new `member.toml` has these keys. With `--group`, it also has `group`. A member that
+//! joins later may need `counter_identity`.
+//!
+//! - With `request_rules = 1`, the chain gets the rules for the signer.
+//! - With `edition = 5`, the chain gets the highest edition in any replica's file, unless
+//!   `--edition` names another.
+//! - With `hardening = 2`, the chain gets hardening.
+//!
+//! It also has `aggregate`, its key for aggregate proofs.
+//!
+//! Files of 0.8.0 have `edition = 4`, so with only those the chain gets that edition. One newer
+//! file gives edition 5, and all members then need a release that has it. `init --member` refuses
+//! files of 0.7.0 or earlier.
 
 use super::{JointSetupError, NewMember, contact::Contact};
 use crate::{

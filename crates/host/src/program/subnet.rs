@@ -1,5 +1,60 @@
 //! The names and addresses in an instance's own network. They follow from its version alone, and
-//! logs replay through them, so `docs/internals/formats.md` defines each.
+//! logs replay through them, so none may change within an edition.
+//!
+//! # What a program sees
+//!
+//! With `namespaces`, and outside the session tier, each start of the program or of a dump script
+//! gets a new network. It replaces the spare ports and all other renumbering. Each image has a
+//! network namespace and a position P: the program has 0, also without an image, and further images
+//! follow in order.
+//!
+//! - **`lo`:** It has 127.0.0.1, and `::1` if the kernel has IPv6.
+//! - **`eth0`:** It has the index 100 + P, the address 172.18.0.(2 + P)/24, an MTU of 65,535, and
+//!   no IPv6 address. Its hardware address is `02:42` and the address's four bytes.
+//! - **Routes.** There is one host route and one permanent neighbour for each other image, and no
+//!   route to the subnet or beyond. So a call to any other address fails at once, with
+//!   `ENETUNREACH`. The program also has local routes for 172.17.0.1 and `fd00:ac11::1`, which no
+//!   device has.
+//! - **`net.ipv4`:** `ip_unprivileged_port_start` and `tcp_max_tw_buckets` are 0, and
+//!   `ip_local_port_range` is 62000 to 65535. For `all`, `default` and `lo`, `rp_filter`,
+//!   `forwarding`, `route_localnet` and `accept_local` are 0.
+//! - **`net.ipv6`:** `disable_ipv6` is 1 for `default`, and 0 for `lo`.
+//! - **The host name.** It is the image's name, or else `localhost`.
+//! - **`/etc/hosts`:** It has the lines `127.0.0.1 localhost` and `::1 ip6-localhost`, and then
+//!   `ADDRESS NAME` for each image with a name, by position.
+//! - **`/etc/resolv.conf`:** It has the lines `nameserver 127.0.0.11` and `options ndots:0`.
+//! - **`/etc/nsswitch.conf`:** It has the lines `passwd: files`, `group: files` and
+//!   `hosts: files dns`. An image keeps its own.
+//! - **Those three files.** Generated ones have the time 0, and an image can change them.
+//!   `copy.open` opens neither the machine's nor `/run/systemd/resolve`. Without a root, a file
+//!   that the machine lacks stays missing.
+//! - **`/sys/class/net`:** It has `eth0` and `lo`, each with only `address`, `ifindex`, `mtu`,
+//!   `operstate` and `type`, and the time 0.
+//! - **DNS:** 127.0.0.11 answers on UDP port 53. `localhost` and the images' names, in any letter
+//!   case, have one A record with a TTL of 600 s, and an empty answer for other types. Other names
+//!   get `NXDOMAIN`, also in reverse look-ups. A malformed query gets `FORMERR`, and any but one
+//!   standard question `NOTIMP`.
+//! - **The port for requests.** It is the image's, or else 40000. For a further image, the lowest
+//!   of its ports counts as that.
+//! - **Port 0.** With `trace`, a TCP socket that binds it gets the next free port after the last
+//!   such one of its image: from 40001 to 61999, and then from the beginning.
+//! - **The peer's port.** With `trace`, it is 39999 for each connection to the port for requests,
+//!   also from another image.
+//! - **Requests to an image.** They go from 172.17.0.1 to 172.18.0.2. If it does not listen there,
+//!   they go to 127.0.0.1, or else from `fd00:ac11::1` to `::1`.
+//! - **Requests to another program.** They go to 127.0.0.1, or else to 172.18.0.2, or else to
+//!   `::1`, and come from the same address.
+//! - **Those fallbacks.** Each new connection tries the addresses in that order.
+//! - **`FORWARDED_ALLOW_IPS`:** Each image gets
+//!   `127.0.0.1,172.17.0.1,::ffff:172.17.0.1,fd00:ac11::1`, unless the image or `--env-file` sets
+//!   it.
+//!
+//! These are not fixed, and can differ between machines:
+//!
+//! - the ports that the kernel chooses, for clients and for UDP, and all other settings under
+//!   `/proc/sys/net`;
+//! - tunnel devices such as `tunl0` and `sit0`, which a kernel with those modules puts into each
+//!   namespace. They are down, but netlink and `/proc/net` list them.
 
 use serde::{Deserialize, Serialize};
 use std::{

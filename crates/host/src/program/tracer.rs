@@ -27,6 +27,30 @@
 //! | `network` | translates ports, and ties listeners to the loopback device |
 //! | `attributes`, `identities` | give files equal times, inode numbers and owners, and hide holes |
 //! | `listings` | sorts the entries of folders |
+//!
+//! # Traced values
+//!
+//! Logs replay through these values, so they never change. Nor do the port, the path and the host
+//! name of the mechanisms (`docs/tasks/determinism.md`), or the limits of draws (`devices`) and of
+//! replacements (`body_rules.rs`). This list defines edition 0, and `edition.rs` has the later
+//! differences.
+//!
+//! - **A request's clock.** It starts at the agreed time, but at least 10 µs after the previous
+//!   request's start. After 30 s, it adds the real time since its start.
+//! - **A thread's clock.** Until then, it gains 1 µs per 512 reads, and each `clock_nanosleep` on a
+//!   wall clock of at least 100 ms.
+//! - **32 random bytes.** HMAC-SHA-256 under the program's secret, of `quorate-trace/1`, the
+//!   request's seed, the stream, the draw and the block. The last three are big-endian 64-bit
+//!   numbers.
+//! - **Stream, draw, block.** The stream is the draw's size in bytes, or 2^64 - 1 for `AT_RANDOM`.
+//!   Draws count from 0 per stream and request, and blocks from 0 per draw.
+//! - **Descriptor of a random device:** 1000.
+//! - **A file's times.** All equal the modification time. If that is no whole millisecond, it is
+//!   the agreed time, except for Python sources.
+//! - **Inode number:** the first 52 bits of the SHA-256 of the path, as seen with `namespaces`.
+//!   Hard links share the number of the path that was examined first.
+//! - **Device; size of a folder:** 0:255; 4,096 bytes.
+//! - **A listing.** Each result of `getdents64` is sorted by the names' bytes.
 
 mod attributes;
 mod clock;

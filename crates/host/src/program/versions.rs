@@ -16,6 +16,29 @@
 //!
 //! A version stays while a request may have to be replayed by it (`unused`). Only the first one is
 //! replaced, while there has been no other version and there is no kept state.
+//!
+//! # A version's name
+//!
+//! A version's name is the SHA-256 of the Borsh encoding of
+//! `("quorate-program/1", command line, files)`. `files` lists (path, kind, SHA-256) for each file
+//! and link, sorted by path.
+//!
+//! - The kind is `f` for a file, `x` for an executable and `l` for a link.
+//! - A link's hash covers its target, or nothing if the target is absolute.
+//! - `node_modules`, `.git`, Python's virtual environments and relative links that leave the folder
+//!   count as links with an absolute target.
+//! - Folders named `__pycache__` are left out.
+//!
+//! In an instance's folder, these files start with mode 0644 or 0755, and the umask is 022. The
+//! first version's vendored copies follow `copy.files` at each start, until a checkpoint or another
+//! version is stored.
+//!
+//! With folder preservation (`docs/reference/programs.md`), `files` also lists folders, with the
+//! kind `d` and a hash of zeros.
+//!
+//! With vendoring (`docs/reference/files.md`), it also lists the files and relative links in
+//! `node_modules`. It omits paths with a name that begins with `.bin`, `.cache`, `.modules.yaml`,
+//! `.package-lock.json`, `.pnpm-workspace-state` or `.yarn-`.
 
 mod again;
 mod backup;

@@ -18,6 +18,20 @@
 //!
 //! So f replicas can neither force a checkpoint nor hold one back. In every edition, a split or a
 //! recovery restarts a program that has an interval.
+//!
+//! # Rule `checkpoints-by-vote`
+//!
+//! A correct replica votes if its rehearsal has passed, if earlier passes cover every kind of call,
+//! or if no rehearsal applies (`docs/reference/programs.md`). One that is in doubt, or whose
+//! instance is broken, follows f + 1 others, unless it has evidence of a fault.
+//!
+//! # Rule `dumps-by-vote`
+//!
+//! A checkpoint is a dump if a quorum has voted for a dump. A plain checkpoint needs a quorum of
+//! votes of either kind, with f + 1 plain ones. So f replicas can neither force a dump nor turn it
+//! into a plain checkpoint. If a dump stays undecided for two minutes, its voters also vote for a
+//! plain checkpoint, if one is due. That wait doubles each time, up to 64 minutes, so that a slow
+//! member's vote arrives in time at last. A dump resets it.
 
 use crate::{
     LaterEpochs,

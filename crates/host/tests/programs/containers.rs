@@ -102,7 +102,7 @@ pub(crate) fn a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it(
     assert!(ended.contains("the machine ended the process \"victim\""), "{ended}");
 }
 
-/// These are the two recipes of `docs/reference/images.md`.
+/// These are the two recipes of `examples/recipes/README.md`.
 pub(crate) fn a_link_leads_data_into_a_volume_and_a_file_guards_a_single_run() {
     let script = "ln -sf /data/db /etc/db; echo start >>/etc/db
         [ -e /data/done ] || { echo once >>/etc/db; : >/data/done; }; exec server 80";

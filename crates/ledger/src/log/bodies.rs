@@ -4,6 +4,17 @@
 //! 2, a [`StoredBody`], and the usual payload without its body. A reference points back to a whole
 //! body, at most [`WINDOW`] entries earlier. The body precedes it in one file, so it is durable
 //! whenever the reference is. Pruning spares a body for exactly as long as a kept entry has it.
+//!
+//! # Format
+//!
+//! A replica with a program stores a response body of 512 bytes or more once for 16,384 entries. A
+//! later frame of `log-exchanges` then holds the byte 2, the body's offset (8 bytes), length (4)
+//! and CRC-32 (4), and the usual payload with an empty body. The writer compares the bytes first.
+//! Peers, audits and archives get whole items.
+//!
+//! Pruning frees the space around such a body, and frees the body once no kept entry has it. 0.8.0
+//! would destroy it, so the mark has version 5 before the first reference is written. Its flags
+//! then say whether the log is pruned (1), and keeps fewer certificates (2).
 
 use super::{
     EXCHANGE_BYTES_MAX, EXCHANGE_ENDS, EXCHANGES, Log, LogError, LogReader,

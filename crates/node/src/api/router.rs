@@ -2,6 +2,11 @@
 //!
 //! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
 //! the first. Otherwise it could be executed twice (rule `resend-with-key`).
+//!
+//! # Rule `resend-with-key`
+//!
+//! After a split, a waiting request goes to the other half only with a key, or if the state at the
+//! end slot shows that it was not executed. Otherwise it could be executed twice.
 
 mod table;
 

@@ -1,4 +1,17 @@
 //! The transactions in CometBFT's blocks: a batch, its outline, or the block's time.
+//!
+//! # Format
+//!
+//! The first byte gives the kind:
+//!
+//! - **1:** a batch.
+//! - **2:** the block's time.
+//! - **3, 4:** a batch without its large bodies: 3 as submitted, 4 from a proposer that has them.
+//! - **5:** an envelope, which occurs only in mempools: member, height, hash, their signature as
+//!   `quorate-cometbft-transaction/1`, and a transaction.
+//!
+//! Replicas tell each other CometBFT's progress and block headers in body pieces with the offset
+//! 2^64 - 1 (`crates/node/src/cometbft/peers.rs`).
 
 use quorate_replica::bodies::{LARGE_BYTES, Outline};
 use quorate_types::{Batch, UnixMillis, Wire};

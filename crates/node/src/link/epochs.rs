@@ -2,6 +2,10 @@
 //!
 //! The later side sends one frame: a line with its stable slot, and the part of the policy chain
 //! that the other lacks. Then both close the connection.
+//!
+//! # Rule `links-stay-in-one-epoch`
+//!
+//! A peer of an earlier epoch gets the policy chain, and nothing else.
 
 use super::frame::{put_frame, read_bytes, read_length};
 use quorate_config::settings::SharedSettings;

@@ -11,6 +11,11 @@
 //!
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
 //! settings. A sequencer's key is accepted only with that name, and a replica's key never is.
+//!
+//! # Rule `claims-stay-local`
+//!
+//! What a peer claims about its release changes only what is sent to that peer. Otherwise one
+//! Byzantine member could make the others refuse requests.
 
 use super::{
     epochs::{EPOCH_FIELD, EpochHandshake, OtherEpoch},

@@ -1,4 +1,9 @@
 //! Turns the response to a fetch into the call that it describes (rule `agreed-destinations`).
+//!
+//! # Rule `agreed-destinations`
+//!
+//! A call goes only to its destination's URL, followed by an unambiguous path. It sets no header
+//! that the replica sets, or that gateways never pass. Redirects are not followed.
 
 use super::{CALL_PROOF, DestinationUrl};
 use crate::{

@@ -1,4 +1,9 @@
 //! What the two policies of a split must be (rule `parent-appoints`).
+//!
+//! # Rule `parent-appoints`
+//!
+//! An epoch proof counts only if the same group or its parent has signed it, or if the ordering
+//! group's policy names it. Otherwise a captured group could appoint itself for another's tenants.
 
 use crate::{Policy, chain_rules::versions, policy::bundle::belong_together};
 use quorate_types::FaultModel;

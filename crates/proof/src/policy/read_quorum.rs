@@ -1,4 +1,11 @@
 //! Counts the signers of a read, for replicas and for clients (rule `read-signers`).
+//!
+//! # Rule `read-signers`
+//!
+//! A `current` read must see every proven write, and all that earlier `current` reads saw. So its
+//! signers must share a correct replica with theirs. That takes a quorum in every site, or all
+//! replicas where there are only 2f + 1. A read with `after=N` needs f + 1 signers of one site, and
+//! a log index of at least N.
 
 use super::{Member, Policy};
 use crate::receipt::layer_members;

@@ -10,24 +10,32 @@
 //!
 //! # Rules
 //!
-//! The named rules are in `docs/internals/rules.md`.
+//! A proposal is *fresh* unless a view change carried it over.
 //!
-//! - Only the lane's own decision says what a reference means (rule `lane-decides`).
+//! - Only the lane's own decision says what a reference executes. A replica that lacks the decision
+//!   waits for it (rule `lane-decides`).
 //! - A reference counts only if it names the lane's next position (rule `next-position-only`).
 //!   Other references are normal after a view change of the order. A slot refers to each lane at
 //!   most once, so a lane needs no more positions than the log has slots, and the order's window
 //!   also bounds each lane's.
-//! - A backup refuses a fresh slot whose references do not continue the lower slots of its view
-//!   (rule `references-continue`), but votes for whatever the order's new view implies
-//!   (rule `implied-references`).
-//! - A backup votes for a fresh reference only if it has seen and accepted the proposal, or knows
-//!   that it was decided (rule `reference-needs-proposal`, rule `accepted-proposals-only`). If the
-//!   lane decides something else, the reference executes nothing, and the owner proposes again.
-//! - The order's primary serves everything that it refers to (rule `primary-serves-references`),
-//!   and a lane's leader fills every referenced position (rule `leader-fills-references`).
-//! - After a lane's view change, backups vote only for its decided positions for a while, so an
-//!   owner that fails again delays nobody (rule `lane-probation`,
-//!   [`quorate_types::lanes::Probation`]).
+//! - A backup refuses a fresh slot unless its references continue each lane where the earlier slots
+//!   of that view left it. If it lacks one of those slots, it waits (rule `references-continue`).
+//! - A backup votes without conditions for the slots that a view change of the order carries over,
+//!   because they may have been decided (rule `implied-references`).
+//! - A backup votes for a fresh reference only if it has seen that proposal in some view of the
+//!   lane, or knows that it was decided (rule `reference-needs-proposal`). If the lane decides
+//!   something else, the reference executes nothing, and the owner proposes again.
+//! - A lane's proposal counts as seen only if the replica has its whole batch and has accepted it
+//!   (rule `accepted-proposals-only`).
+//! - The order's primary serves every proposal and decision that it refers to, because a lane's
+//!   leader may have sent it to nobody else (rule `primary-serves-references`).
+//! - A lane's leader makes the lane decide every position that a decided slot refers to, with a
+//!   no-op if necessary. That includes slots that it learns of after its view began (rule
+//!   `leader-fills-references`).
+//! - A reference that shows a view change in its lane starts a *probation*. During it, backups vote
+//!   only for positions that the lane has already decided, so an owner that fails again delays
+//!   nobody. They do the same if the primary has not mentioned a lane's new view for half a view
+//!   timeout (rule `lane-probation`). [`quorate_types::lanes::Probation`] records it.
 //! - The order's primary proposes an outcome of an external service in a slot of its own, without a
 //!   lane, and the replica judges it.
 //! - The verdict on a lane's batch depends only on the batch, not on clocks or state, so correct

@@ -1,5 +1,10 @@
 //! Tracks this replica's trusted counter, and asks it for votes and moves
 //! (rule `one-vote-per-counter-value`).
+//!
+//! # Rule `one-vote-per-counter-value`
+//!
+//! In Hybster, a trusted counter certifies each vote at its view and slot, and never moves back. So
+//! no replica can cast two votes there.
 
 use super::State;
 use crate::{

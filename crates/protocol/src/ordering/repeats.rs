@@ -2,6 +2,34 @@
 //!
 //! On a full link, a status shows messages as missing that only wait in the queue. Repeating them
 //! would lengthen that queue, and cause more repeats.
+//!
+//! # Rule `repeat-when-stuck`
+//!
+//! A replica repeats a message only for a peer that has stopped advancing.
+//!
+//! A peer is *stuck* if two statuses, at least one wait apart, show the same view, committed slot
+//! and stage in the next slot. Each peer has its own wait, in each lane. Every repeat doubles it,
+//! up to half the configured view timeout. A status that lacks nothing resets it.
+//!
+//! What a peer lacks decides when it gets that:
+//!
+//! - **Votes, or the stable certificate:** once it is stuck.
+//! - **A proposal, with more than 16 replicas in a site:** once it is stuck.
+//! - **Decisions that it asks for, or a site's certificate:** without being stuck.
+//! - **The stable certificate, and is half a window behind:** without being stuck.
+//! - **Any message with a batch above 2 KiB:** only after lacking it for half the current view
+//!   timeout; that pause doubles with each of three copies.
+//! - **The first copy of such a batch, if it asks by digest:** after a fifth of the configured view
+//!   timeout.
+//! - **The first copy of a decision with such a batch, if it asks for that as its next one, and the
+//!   sender has left the decision's view:** after half the configured view timeout.
+//! - **The first copy of such a proposal from another site:** after half a turn's timeout.
+//! - **The messages of a view change, without sites:** after half the current view timeout; backups
+//!   take turns to send the new-view message.
+//!
+//! Later copies keep the growing pause, because on a slow link the first may still be on its way.
+//! So if the first copy of a large decision is lost while views fail, the second can take up to the
+//! current view timeout.
 
 use crate::wire::{Stage, Status};
 use quorate_types::{Slot, Time, View};

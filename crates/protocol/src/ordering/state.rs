@@ -1,4 +1,12 @@
 //! The state that a [`SlotEngine`] shares with its [`Voting`].
+//!
+//! # Rule `skip-silent-primary`
+//!
+//! A view change skips a primary that seems to be down. If that is another replica, and has sent no
+//! status for twice `status_idle` while this one ran, this one tells all at once. It moves to the
+//! next view once f + 1 replicas say so, without doubling its timeout. After f skips it skips no
+//! more until it decides a slot, because the network is then the likelier cause. `steward` and
+//! `ring` have their own rules.
 
 use super::{
     OrderingConfig, SlotEngine, SlotState, SlotVotes, Voting,

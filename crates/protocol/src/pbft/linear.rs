@@ -12,6 +12,17 @@
 //!
 //! A received certificate stays apart from the single votes. Among those, a signer's conflicting
 //! vote would hide its vote in the certificate.
+//!
+//! # Rule `linear-phases`
+//!
+//! Under `linear-pbft` and `linear-dqpbft`, a backup sends its votes to the primary instead of to
+//! all. The replicas after the primary are its *deputies*, and get the votes too if they are stuck.
+//! When the primary or one of its first f deputies has collected a quorum of single votes, it sends
+//! them to all as a certificate.
+//!
+//! A replica votes to commit on a prepared certificate only if that has a quorum of the current
+//! view, and names the proposal that the replica has accepted and persisted. It keeps a certificate
+//! that arrives before the proposal, and persists it before voting.
 
 use super::voting::{PHASES, State};
 use crate::{

@@ -1,4 +1,19 @@
 //! What all parts of the engine read: this member's identity, order, blocks and window.
+//!
+//! # Rule `proven-order`
+//!
+//! A member commits only blocks whose digests are in a proven group record. A poll is not enough,
+//! because one Byzantine member can complete two conflicting ones.
+//!
+//! # Rule `ring-window`
+//!
+//! A member votes at most one window above its stable slot. Otherwise a digest could leave the
+//! group record before anybody has executed its block.
+//!
+//! # Rule `persist-order`
+//!
+//! A member persists a group record before it commits the record's blocks, and keeps both until the
+//! resulting state is on disk. Otherwise a restart could lose the order.
 
 use super::{Out, blocks::Blocks, order::Order};
 use crate::{

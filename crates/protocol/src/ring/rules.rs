@@ -1,4 +1,25 @@
 //! How the ordering group changes a group's record. The caller checks the signatures.
+//!
+//! # Rule `majority-poll`
+//!
+//! The ordering group takes a poll only with the votes of a majority of distinct members. So a
+//! correct member holds every ordered block.
+//!
+//! # Rule `next-height`
+//!
+//! The ordering group takes a poll only for the group's next block height. So a repeated post has
+//! no effect.
+//!
+//! # Rule `current-term`
+//!
+//! The ordering group takes only polls of the current term and leader. So members may drop the
+//! unordered blocks of older terms, and submit their own requests again.
+//!
+//! # Rule `leader-cycle`
+//!
+//! A term ends after 64 blocks, or when a majority of the group complains. Shared randomness picks
+//! the next leader among those who have not led since all last had their turn. So Byzantine members
+//! lead at most 2f terms in a row: f at the end of one such cycle, and f at the start of the next.
 
 use crate::wire::{GroupRecord, Prepared, RingRequest};
 use quorate_types::{

@@ -1,4 +1,9 @@
 //! Proposes, judges and polls the blocks of one term.
+//!
+//! # Rule `persist-block`
+//!
+//! A member votes only after it has judged and persisted the whole block. So it still holds the
+//! block after a restart.
 
 use super::{
     Out,

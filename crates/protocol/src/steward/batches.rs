@@ -2,7 +2,7 @@
 //!
 //! Only the leading site prepares a command, and that site may be lost. A faulty replica could then
 //! block every view, by naming a command that nobody else has. So a new primary counts a message
-//! only once it holds all of its commands.
+//! only once it holds all of its commands above the stable slot.
 
 use super::{State, is_remote, turn_timeout};
 use crate::{

@@ -22,11 +22,13 @@
 //!
 //! # Safety
 //!
-//! 1. A proposal needs a site quorum of the leading site, so a view has at most one per slot (rule
-//!    `site-proposal`).
-//! 2. A replica votes to commit only in its current view, with the certificate on disk. A global
-//!    quorum of such votes decides (rule `global-decision`).
-//! 3. Every view starts with the view-change messages of a global quorum (rule `global-new-view`).
+//! 1. A proposal leaves the leading site only after a site quorum has prepared it. So a view has at
+//!    most one per slot. Only the leading site judges the batch (rule `site-proposal`).
+//! 2. A replica votes to commit only in its current view, with the batch and its prepared
+//!    certificate on disk. A global quorum of such votes, for one view and one digest, decides a
+//!    slot (rule `global-decision`).
+//! 3. A new view needs the view-change messages of a global quorum, even if the same site goes on
+//!    leading (rule `global-new-view`).
 //!
 //! Two global quorums share a site, and a correct replica in it. The rest of the argument is
 //! PBFT's. It fails if any one site has f + 1 faulty replicas.

@@ -10,6 +10,12 @@
 //! - one that has such votes from f + 1 members in a majority of sites, so that a site that is cut
 //!   off deposes nobody;
 //! - one that f + 1 members of any site have reached, so that a returning site needs no timeout.
+//!
+//! # Rule `view-votes`
+//!
+//! A dead site does not cost a timeout for each of its members. A replica that waits for a new view
+//! starts its timer only once a global quorum has reached that view, so that it does not run ahead
+//! alone. The members of other sites also wait for such a quorum before they skip a site.
 
 use super::{State, leading_site, reached_by};
 use crate::wire::Command;

@@ -4,6 +4,25 @@
 //! is *signed* once f + 1 members have done so, because one of them is correct. The signatures
 //! count only under that policy: earlier members' keys may have leaked, and another group has other
 //! data.
+//!
+//! # Format
+//!
+//! A packed state is described by (entry: u64, hash, length: u64). A member's cosign key signs this
+//! tuple in Borsh, with the same `scope` as in observations (`crates/replica/src/outbox/rules.rs`):
+//!
+//! ```text
+//! ("quorate-program-state/1", scope: String, the digest of the epoch's policy, state)
+//! ```
+//!
+//! The message `Signed`, variant 3 of a `quorate-state/1` frame, is a list of (state, signature). A
+//! replica announces and signs states only if its configuration or its running version has
+//! `checkpoint_entries`, even a version's 0, or if that version has `again` or edition 2 or later.
+//! A request for the empty part at a state's end gets no answer, and makes the holder keep that
+//! state for a while.
+//!
+//! `signed-ENTRY-HASH` lies beside the state or its index, in `data/versions/` and in a backup's
+//! `versions/`. It is a Borsh map from f + 1 replica ids (u16) to their signatures.
+//! `data/versions/vouched` describes the newest state that f + 1 replicas held.
 
 use super::{ANNOUNCED_MAX, PackedState, StateMessage};
 use crate::epochs::committee_of;

@@ -1,4 +1,23 @@
 //! Approvals of a change of members, and the request that decides it (rule `one-request-decides`).
+//!
+//! # Rule `one-request-decides`
+//!
+//! Members sign two kinds of *approval* for a change. A current member's *acceptance* says that its
+//! operator agrees. A next member's *ready approval* says that it can begin, and names its *vote
+//! log*, in which it persists its votes. A change may *exempt* a next member, such as one that is
+//! down, from being ready.
+//!
+//! An epoch ends with one ordered request that carries a quorum's unexpired acceptances. The replay
+//! table cannot suppress that request.
+//!
+//! # Rule `all-are-ready`
+//!
+//! That request also needs the ready approval of every next member that is not exempt.
+//!
+//! # Format
+//!
+//! The request **`members`** ends an epoch. Its body is the proposal, and a list of approvals that
+//! cosign keys have signed.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Cosigner, Domain};

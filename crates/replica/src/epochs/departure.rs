@@ -2,6 +2,17 @@
 //!
 //! It may be the only correct holder of the epoch proof, or of the end state. A member that only
 //! rotates its keys does not wait: it serves both in the next epoch.
+//!
+//! # Rule `stay-until-replaced`
+//!
+//! A removed member keeps serving the proof and the state until f + 1 members of both epochs hold
+//! that state in a later epoch, or the next epoch has ended too. Here f is the smaller of both
+//! epochs'.
+//!
+//! A change must keep that many in every old quorum. With sites, they must be of one site, and a
+//! minority of sites may leave as a whole. With counters, up to f members may leave. A member that
+//! only rotates its keys enters the next epoch at once, and serves the policy chain under its
+//! former TLS key.
 
 use super::{approval::required_members, committee_of, staying};
 use quorate_proof::{Policy, PolicyChain};

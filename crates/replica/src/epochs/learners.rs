@@ -1,5 +1,10 @@
 //! Learners: new members before their epoch. They follow by state transfer (rule
 //! `learners-only-read`).
+//!
+//! # Rule `learners-only-read`
+//!
+//! A new member may fetch the log while a quorum accepts the proposal that adds it. It counts in no
+//! quorum before its epoch.
 
 use crate::{
     Message,

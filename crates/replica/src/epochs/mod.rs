@@ -5,6 +5,18 @@
 //! ```
 //!
 //! The driver then stores the policy chain, and starts another replica from the same disk.
+//!
+//! # Rule `vote-until-the-proof`
+//!
+//! The old engine runs until the replica holds the end slot's certificate.
+//!
+//! # Rule `named-disk`
+//!
+//! A replica votes from an epoch's beginning only with the vote log that its ready approval names,
+//! since another disk could lack its votes. Otherwise it first follows `rejoin-before-voting`. An
+//! exempt member has named none. It may use the intact vote log with which it was a member of an
+//! earlier epoch, because a replaced disk cannot have such a log. That exception does not hold with
+//! trusted counters or sites.
 
 pub mod approval;
 pub mod departure;

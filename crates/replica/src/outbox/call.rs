@@ -1,4 +1,30 @@
 //! One listed call: this replica's turns, and what it knows of the result.
+//!
+//! # Rule `turns-never-extend`
+//!
+//! Replicas take turns to send a call, so that attempts do not overlap. Nothing in the log extends
+//! a wait, or a Byzantine replica could hold a call back.
+//!
+//! The hash of a call's ID picks the first sender, and the others follow by replica id. A turn
+//! lasts 45 s, which is longer than an attempt. A *round* has one turn for each replica.
+//!
+//! In the first round, a replica counts from when it first sees the ID in a poll. It waits one turn
+//! for each connected replica ahead of it. A turn ends early once the log has its sender's
+//! observation.
+//!
+//! Peers leave no turn for a replica that is away. So it skips the first round:
+//!
+//! - after it lacked a quorum or took no step for 5 s, for calls that were listed until 5 s after
+//!   that;
+//! - after a start, for calls that were listed before it reached a quorum. Those in its first
+//!   listing instead wait one more turn, because an earlier attempt may still run.
+//!
+//! A Byzantine replica that the quorum needs can make the others skip that round, but no later one.
+//!
+//! Later rounds follow the wall clock, because replicas may have seen the ID at different times.
+//! Turn k begins at k × 45 s, and belongs to the k-th replica after the first sender. A replica's
+//! first such turn begins at least a round after it saw the ID, and its next ones are whole rounds
+//! apart.
 
 use super::{
     contact::Contact,

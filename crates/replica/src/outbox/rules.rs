@@ -1,4 +1,33 @@
 //! Decides which requests to an outbox are valid, and which observations form a result.
+//!
+//! # Rule `signed-results`
+//!
+//! A result holds observations that distinct members have signed for that epoch, destination and
+//! call ID. It needs one for a `single` destination, and otherwise f + 1 equal ones. Failing that,
+//! the observations of a quorum of at least 2f + 1 give the result `mixed`. With fewer, f Byzantine
+//! replicas could hide the response that all correct ones get.
+//!
+//! # Rule `guarded-outbox`
+//!
+//! If any server could route a request to the outbox, replicas admit it only as an exact poll,
+//! fetch or result. It must have canonical JSON, valid signatures and no other headers. A fetch's
+//! `to` must be the destination's agreed URL, and a result's `vouched` must follow from its
+//! observations. Otherwise a client could forge a result.
+//!
+//! # The format of an observation
+//!
+//! A replica signs the response to a call with its cosigner key. `signature` is the base64 of an
+//! Ed25519 signature over this tuple in Borsh:
+//!
+//! ```text
+//! ("quorate-outbox/1", scope: String, destination: String, id: String, replica: u16,
+//!  status: u16, body: Option<String>)
+//! ```
+//!
+//! `scope` is the origin. After the first epoch, a space and the policy's digest follow, so an
+//! observation counts in only one epoch. Until a replica has enough for a result, it orders its own
+//! as a poll's body: `{"destination":NAME,"id":ID,"response":OBSERVATION}`. Other polls have the
+//! body `{}`.
 
 use super::request::{CallObservation, CallResult, OutboxRequest, Vouched};
 use crate::epochs::EpochRules;

@@ -1,4 +1,10 @@
 //! Follows the log, and decides what a replica submits to the outbox and sends to destinations.
+//!
+//! # Rule `fetch-before-call`
+//!
+//! Before each attempt, the replica orders its own fetch of the call from the outbox. It sends only
+//! that certified response, and only if it is a 200. So replays, audits, read instances,
+//! rolled-back executions and lagging replicas send nothing.
 
 use super::{
     call::{ATTEMPT_TIME, Circumstances, ListedCall, RECEIVER_TIME, RETRY_AFTER_MAX, TURN},

@@ -17,6 +17,14 @@
 //!    quorum. Their scopes need not be equal.
 //! 7. An acceptance follows the entries that it covers, and the log is pruned from its start. An
 //!    instance that replays an entry therefore finds all acceptances of it.
+//!
+//! # Format
+//!
+//! The request **`accept-difference`** exists on every chain. Its body is (replica: u16, entry:
+//! u64, parts: u8, through: u64, methods: list of strings, path: string, signature). The bits of
+//! `parts` are 1 for the status, 2 for headers, 4 for the body and 8 for no response. The cosign
+//! key signs the statement `quorate-accept-difference/1` over the other values, so the policy is
+//! enough to check it. Replicas answer 200 with `quorate-accept-difference/1 recorded`.
 
 use crate::outcomes::difference::Parts;
 use borsh::{BorshDeserialize, BorshSerialize};

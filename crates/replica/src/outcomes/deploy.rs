@@ -17,6 +17,17 @@
 //!    has no replica to spare, so answers need all replicas that have the version.
 //! 6. Under rules V1, such a request goes to the service like any other.
 //! 7. An operator takes its acceptance back by accepting its [`withdrawal`].
+//!
+//! # Format
+//!
+//! The log records operators' approvals as `POST` requests below `/.well-known/quorate/`, with
+//! bodies in Borsh. Gateways do not accept them from clients.
+//!
+//! **`deploy`** exists under rules 2. Its body is (replica: u16, deployment: u64, version, serial:
+//! u64, signature). The vote key signs the statement `quorate-deploy/1` over the first four values.
+//! In a withdrawal, the version is the SHA-256 of `quorate-withdrawal/1` and the replica's id in
+//! two big-endian bytes. Replicas refuse an acceptance of another replica's withdrawal, so it never
+//! has a quorum.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::{ChainRules, sha256};

@@ -4,6 +4,12 @@
 //! must be restored again. Instances that return one by one could thus take turns forever. So a
 //! returning instance announces a slot with [`Message::Ready`], and executes it only once it has
 //! enough *partners*: members that have announced the slot too, or have reported answers to it.
+//!
+//! # Rule `return-together`
+//!
+//! While the log's last call is unanswered, a restored instance executes a slot only once f other
+//! members have announced that slot, or have reported an answer to it. Otherwise instances could
+//! execute alone in turn, and be restored forever.
 
 use super::slot::SlotReports;
 use crate::{

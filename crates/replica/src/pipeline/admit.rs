@@ -2,6 +2,11 @@
 //!
 //! The rules read only the request and the configuration, which is equal at all replicas. So if one
 //! correct replica admits a request, every correct replica accepts it in a proposal.
+//!
+//! # Rule `owner-executes`
+//!
+//! A replica admits a client's request only if its group owns the tenant, also in a proposal.
+//! Otherwise a Byzantine gateway could run it in two groups. Operator requests need no tenant.
 
 use crate::{
     config::{Config, Limits},

@@ -5,6 +5,16 @@
 //!
 //! The Merkle log ends where execution ends, with one exception: a state transfer towards a
 //! snapshot stores entries ahead of execution. It then installs the snapshot, or discards them.
+//!
+//! # Rule `nothing-after-the-end`
+//!
+//! The slot of the request that ends an epoch is the *end slot*. Later slots of the old engine are
+//! never executed.
+//!
+//! # Rule `durable-end`
+//!
+//! A replica syncs the end slot before it cosigns it, and never drops it after a crash. The engine
+//! that ordered it may be gone by then.
 
 use super::{
     certify::{Certification, Certifier},

@@ -18,6 +18,12 @@
 //! |---|---|
 //! | key | 0 for unsigned and 1 for signed requests, then the block's number in 8 bytes big-endian |
 //! | value | [`ReplayKey`] and [`SeenRequest`] of each record, by ascending index; see `record` |
+//!
+//! # Rule `bounded-deduplication`
+//!
+//! Replicas recognise a repeated request by its client and `Idempotency-Key`, or else by its salt,
+//! a random value in each request. With hardening, different requests without a key may share a
+//! salt. The table is replicated state, and its window is counted in entries.
 
 mod answers;
 mod bounds;

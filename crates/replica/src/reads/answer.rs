@@ -1,4 +1,25 @@
 //! Holds batches of reads until their slots, and decides which ones this replica may sign.
+//!
+//! # Rule `read-at-one-slot`
+//!
+//! All signers answer from the state after the same slot. A replica holds a batch until that slot,
+//! and refuses one that arrives after it has executed a later slot. Otherwise a gateway could name
+//! any old slot.
+//!
+//! # Rule `read-after-start`
+//!
+//! After a start, a replica signs no `current` read until it has executed a probe with a new salt.
+//! It does not sync its log before it cosigns, so it may restart behind what it signed. The probe
+//! is ordered after all that.
+//!
+//! # Rule `read-time`
+//!
+//! A read's time is the gateway's clock, but not earlier than the slot's time. Signers refuse a
+//! clock that is more than 2 s from theirs. With the time of an idle log, nothing would expire.
+//!
+//! # Rule `no-read-at-the-end`
+//!
+//! No replica signs a read at an end slot, because the next members may have moved on.
 
 use super::{BYTES_MAX, IN_FLIGHT_MAX, READS_MAX, ReadBatch, ReadReply, is_eligible, timeout};
 use crate::{

@@ -1,5 +1,10 @@
 //! Forms the gateway's reads of one kind into batches, and repeats them or gives them up (rule
 //! `read-falls-back`).
+//!
+//! # Rule `read-falls-back`
+//!
+//! If too many replicas refuse, differ or stay silent, the gateway orders the unchanged request.
+//! Clients always accept the proof of an ordered request.
 
 use super::{
     BYTES_MAX, IN_FLIGHT_MAX, READS_MAX, ReadBatch, ReadMessage, ReadReply, ReadSubmission,

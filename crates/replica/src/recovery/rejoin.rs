@@ -19,6 +19,12 @@
 //! keys need all replicas. So if it holds everything that is certified and nothing moves, it votes
 //! early. Its counter keeps it from voting twice, and it counts among the f replicas whose
 //! view-change messages may omit votes.
+//!
+//! # Rule `rejoin-before-voting`
+//!
+//! A replica that lost its disk does not vote, cosign or lead until it has a certified state at or
+//! above every slot in which it may have voted. With trusted counters, it may vote early if it
+//! holds everything certified and ordering has stalled.
 
 use crate::config::Config;
 use quorate_crypto::{Verifier, VoteSigner, rejoin_claims, rejoin_statement};

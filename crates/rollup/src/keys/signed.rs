@@ -3,6 +3,11 @@
 //! Without them, anybody who saw a signed request could replay it once it has left the key window.
 //! No answer depends on when expired keys are dropped, so the base layer drops them at once, and a
 //! sequencer only at a checkpoint.
+//!
+//! # Rule `signed-keys-kept`
+//!
+//! From layer version 2, a signed request's idempotency key is kept until its signature expires.
+//! Otherwise anybody who saw the request could repeat it.
 
 use super::KeyEntry;
 use crate::record::RequestId;

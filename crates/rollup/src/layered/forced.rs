@@ -1,4 +1,13 @@
 //! Requests that clients send directly to the base layer (rule `forced-inclusion`).
+//!
+//! # Rule `forced-inclusion`
+//!
+//! A request sent to the base layer joins a bounded queue. Unless a sequencer orders it within 12
+//! s, the replicas execute it.
+//!
+//! # Rule `private-forced-requests`
+//!
+//! From layer version 2, `forced/N` shows a waiting request only to sequencers.
 
 use super::{Transaction, stored};
 use crate::{

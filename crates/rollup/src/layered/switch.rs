@@ -5,6 +5,12 @@
 //! sequencer executes a request before it has an entry, so only positions can name such a point. A
 //! replica restarts its instance between slots. So a batch may end at a switch but not cross it,
 //! and the rest of that slot executes no record.
+//!
+//! # Rule `switch-at-final-position`
+//!
+//! A *switch* restarts a program from the files that it has saved: before each checkpoint position,
+//! and after the record of a deployment. A rollback could not undo it. So a sequencer's instance
+//! waits there until that position is final, and no batch crosses it.
 
 use super::{Transaction, stored};
 use crate::{

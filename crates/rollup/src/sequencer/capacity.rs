@@ -2,6 +2,12 @@
 //!
 //! A longer tail would break the leader's promises. A larger batch would delay the replicas' votes,
 //! because it is one request, which they cannot cut.
+//!
+//! # Rule `bounded-tail`
+//!
+//! The leader promises only what it can post in time. It answers 503 with `Retry-After` while its
+//! tail is too old or near its deadline, or stays too large for 2 s. It sizes the tail and its
+//! batches by the replicas' measured speed.
 
 /// The time in which the replicas must be able to execute the whole tail. With the age at which the
 /// leader stops ordering, it stays below the finality window.

@@ -7,6 +7,13 @@
 //! - The leader signs last, and orders nothing more in that term unless the step is skipped.
 //!
 //! The standby then sees that the leader has stepped down, and begins to lead as after a restart.
+//!
+//! # Rule `yield-without-tail`
+//!
+//! A leader whose program is down, or whose responses the replicas do not confirm, swaps roles with
+//! its standby. Each signs that step only while all its records are final, because their earlier
+//! seals stay valid. The leader signs last, and then orders nothing in that term unless the base
+//! layer skips the step.
 
 use super::{
     context::Context, instance::Instance, poster::Poster, reader::Reader,

@@ -1,5 +1,9 @@
-//! The leader orders and executes requests. It answers once every sequencer that signs the receipt
-//! has stored the record (rule `durable-before-answer`).
+//! The leader orders and executes requests.
+//!
+//! # Rule `durable-before-answer`
+//!
+//! An answer with a soft receipt waits until the leader and any standby have stored its record. So
+//! the promise survives a crash or a takeover.
 
 pub(super) mod clients;
 mod large;

@@ -3,6 +3,15 @@
 //! The peer may offer anything, so an offer passes the same admission as a client's request. A
 //! signed offer expires with its signature. An unsigned one expires one finality window after its
 //! deadline, or as soon as its key may have been forgotten.
+//!
+//! # Rule `offer-again`
+//!
+//! After a rollback, sequencers *offer* the undone requests for ordering again, under their old
+//! idempotency keys.
+//!
+//! # Rule `offers-pass-admission`
+//!
+//! An offered request is checked like a client's, because the other sequencer may offer anything.
 
 use super::{context::Context, reader::Reader, tail::Tail};
 use crate::{

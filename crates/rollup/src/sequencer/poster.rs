@@ -2,6 +2,10 @@
 //!
 //! One step, or up to two batches, are in flight at a time. Their bytes are sent again until the
 //! base layer answers (rule `base-errors-delay-posts`), and the answers arrive in order.
+//!
+//! # Rule `base-errors-delay-posts`
+//!
+//! Base layer errors delay posts, but not ordering, until `bounded-tail` applies.
 
 use super::{capacity::Capacity, context::Context, reader::Reader, tail::Tail};
 use crate::{

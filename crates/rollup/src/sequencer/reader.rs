@@ -3,6 +3,11 @@
 //! An answer shows a state from some moment between the request and the answer. The layer clock
 //! needs an upper bound, so it is dated by the request. The agreed time must not be overestimated,
 //! so it is dated by the answer.
+//!
+//! # Rule `date-by-request`
+//!
+//! A sequencer assumes that a reading of the layer clock is as old as its query. So a slow answer
+//! never makes it underestimate that clock.
 
 use super::{context::Context, role::Role};
 use crate::{

@@ -12,6 +12,11 @@
 //! | any | spare | the policy has removed it, or has two sequencers before it |
 //! | spare | looking | one of those was removed |
 //! | any | broken | the quorum's outcomes differ from its own |
+//!
+//! # Rule `health-is-progress`
+//!
+//! Lagging alone never stops a sequencer. Only silence, withheld seals or wrong results cost it its
+//! role.
 
 use super::{
     Sequencer,

@@ -1,4 +1,8 @@
 //! The records of a sequencer's write-ahead log, and recovery from them.
+//!
+//! # Rule `base-decides-after-restart`
+//!
+//! A restarted sequencer reads the base layer to learn what was posted.
 
 use super::{
     Sequencer,

@@ -7,6 +7,11 @@
 //! | `summary` | reading and checking those files |
 //! | `idempotency_keys` | one effect per `Idempotency-Key` |
 //! | `signed`, `relay` | signatures on votes, and the relay that creates them |
+//!
+//! # Rule `log-before-execution`
+//!
+//! Votes are written before execution, and are on disk before a commit or another irreversible
+//! effect. After a crash, the gate asks PostgreSQL for each open commit's outcome.
 
 pub(super) mod audit_log;
 pub(super) mod commit;

@@ -29,6 +29,49 @@
 //! | `database` | connections to the database, with their settings and state |
 //! | `core` | the state that all connections share |
 //! | `wire` | messages of PostgreSQL's protocol |
+//!
+//! # Rule `no-request-no-write`
+//!
+//! Each statement names the HTTP request that it belongs to, in a setting, a startup parameter or
+//! an SQL comment. One that does not may only read.
+//!
+//! # Rule `execute-once`
+//!
+//! An instance *votes* for an operation by sending it to the gate. The operation runs once, when
+//! f + 1 instances vote for equal SQL and values in one request. Savepoint, cursor and statement
+//! names, outer comments and result formats may differ.
+//!
+//! # Rule `lookups-need-no-vote`
+//!
+//! Before the first vote, catalog lookups, `SHOW`, pings and Describe messages normally run
+//! read-only, so that a restarted instance can fill its caches. They do not wait, and the
+//! instance's later votes still count. Later ones wait briefly, and then run like other reads.
+//!
+//! # Rule `own-formats`
+//!
+//! An operation runs once, but each instance gets the result in the formats that it asked for.
+//!
+//! # Rule `deviation-disconnects`
+//!
+//! A vote for a different change than the decided one gets a fatal error, a metric and an audit
+//! record.
+//!
+//! # Rule `errors-are-results`
+//!
+//! Instances get PostgreSQL's errors like any other result. The gate never retries an operation.
+//!
+//! # Rule `slow-instance-delays-nobody`
+//!
+//! f + 1 instances continue without a slow one. Its results are kept, within limits on size and
+//! age.
+//!
+//! # Rule `refuse-unsupported`
+//!
+//! The gate refuses replication, FunctionCall messages and two-phase commits with SQLSTATE 0A000.
+//!
+//! # Rule `notify-needs-votes`
+//!
+//! One instance may `LISTEN`. `NOTIFY`, and cancelling a voted statement, need f + 1.
 
 mod audit;
 mod core;

@@ -1,4 +1,13 @@
 //! Reads the requests that both instances receive.
+//!
+//! # Format
+//!
+//! The doctor's `--record` and `--replay` files have one JSON object per line. A request has
+//! `path`, and optionally `method`, `headers`, `body` or `body_base64`, `time` in Unix
+//! milliseconds, and the recorded `status`. A recording begins with a line of `recorded_at`,
+//! `host`, `secret`, `hash_seed` and `edition`, which is 4 if it is missing, and `runtimes` if the
+//! doctor added `java` or `go`. No cluster uses that secret. A request's seed depends on its
+//! position, so removing a line invalidates the cookies and ids that later requests created.
 
 use crate::{Failure, files::read_text};
 use base64::{Engine as _, prelude::BASE64_STANDARD};

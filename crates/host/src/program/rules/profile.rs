@@ -3,6 +3,61 @@
 //! They belong to a version, because a policy cannot change. Logs replay through everything that a
 //! program can notice. So each such change belongs to an [edition], which never changes once it is
 //! released.
+//!
+//! # Format
+//!
+//! A line with the runtime profile precedes the command line:
+//!
+//! ```text
+//! quorate-agree/1 || exit # {"folder":true,"contained":true}
+//! ```
+//!
+//! `folder` is folder preservation, and `contained` is vendoring. More keys follow in this order,
+//! unless they are empty or 0. A build refuses a key, mechanism or edition that it does not know.
+//!
+//! - **`edition`:** the edition: 1 to 5. In `copy.agree`, it is `edition-N`.
+//! - **`mechanisms`:** a list of `trace`, `namespaces`, `fixed-addresses`, `offline`, `java`, `go`,
+//!   `settle` and `timers` (`crates/host/src/program/running/timeline.rs`), in this order. Under
+//!   `settle`, `io_setup` fails with `ENOSYS`, and a TCP socket gets `TCP_NODELAY` when it listens
+//!   or connects.
+//! - **`replace`:** a list of body rules, which apply in order. Each has `route`, `text` or `json`,
+//!   and `with`. Expressions match bytes, with ASCII classes.
+//! - **`own_ports`:** the ports of `--own-port`, in ascending order. In `copy.agree`, each is
+//!   `own-port-N`. In a network of its own, they have no effect.
+//! - **`checkpoint_entries`:** the interval of `deploy --checkpoint-entries`: 10 to 2^40, or 0 for
+//!   none, which is written too. Without the key, `copy.checkpoint_entries` holds.
+//! - **`volatile`:** the headers of `deploy --volatile-field`, in lower case and sorted.
+//! - **`root`:** the SHA-256 of the root's archive, in hex. It needs `namespaces` and edition 2 or
+//!   later. In `copy.agree`, it is `root-HASH`.
+//! - **`image`:** makes `root` the ID of an image, and the command line a JSON list of words. It
+//!   has `port` if `--service-port` was given, the sorted `volumes`, `user` if `--user` was given,
+//!   and `name` if `--image` had one. It needs `trace`, `namespaces` and edition 3, or 4 with
+//!   `user`, or 5 with `name`. In `copy.agree`, it is `image`, `service-port-N`, `volume-PATH`,
+//!   `user-NAME` and `host-NAME`.
+//! - **`env_file`:** the SHA-256 of `versions/roots/HASH.env`, which has one line `NAME="VALUE"`
+//!   for each variable, in byte order. A backslash escapes `\`, `"` and `$`, and `\n`, `\r` and
+//!   `\t` stand for those characters. It needs edition 3. In `copy.agree`, it is `env-file-HASH`.
+//! - **`bundle`:** the SHA-256 of the bundle (`crates/host/src/program/versions/bundle.rs`), which
+//!   is `versions/roots/HASH.bundle`. It needs edition 5, and `image` with a `name`. It excludes
+//!   `env_file`, and `volumes`, `user` and `run` in any image. In `copy.agree`, it is
+//!   `bundle-HASH`.
+//! - **`with`:** the further images, in order. Each has `name`, `id`, the sorted `volumes`, `run`
+//!   if words replace its `Cmd`, the sorted `ports` if they replace those that it exposes, and
+//!   `worker`, as `true`, if it has none whatever it exposes. It needs `image` and edition 4, or 5
+//!   with `ports`, `worker` or more than four images. In `copy.agree`, it is `with-NAME=ID`,
+//!   `with-NAME=PATH`, `with-NAME=:PORT` and `with-NAME=:none`.
+//! - **`dump`:** `scripts` has each script's SHA-256 by the name of its image, which is empty for
+//!   the program itself, and `entries` the interval if one was given. A script is built in, or is
+//!   `versions/roots/HASH.script`, without a BOM and with each line ending in LF. It needs
+//!   edition 4. In `copy.agree`, it is `dump-HASH`, `dump-NAME=HASH` and `dump-entries-N`.
+//! - **`mail`:** the `HOST:PORT` of `--mail`, in lower case. It needs `trace`, `namespaces`,
+//!   `timers` and edition 5. In `copy.agree`, it is `mail-HOST:PORT`.
+//! - **`users`:** the block of `--users`, with sorted keys and lists, and headers in lower case. It
+//!   needs edition 5. In `copy.agree`, it is `users-JSON`. A clean stop writes
+//!   `work/quorate/.cookies`: a Borsh map from each listed organisation to the SHA-256 of
+//!   `PERSON NAME=VALUE` for its cookies, the oldest first.
+//! - **`again`:** `true` after the first `deploy --again`. Each further one flips it, and `false`
+//!   is written too. Other deployments inherit it.
 
 use super::{
     dumps::DumpRules,

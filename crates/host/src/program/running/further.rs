@@ -1,6 +1,18 @@
 //! Runs a program's further images. They start in their order, and stop in reverse.
 //!
 //! Each has its own guard, tracer, overlay and process ids. If one ends, the whole program is lost.
+//!
+//! # When an image has started, in a network of its own
+//!
+//! A further image has started once each of its ports has a TCP listener that is not on the
+//! loopback. Its ports are `ports`, or else those that it exposes. Without `ports`, it has also
+//! started after 45 s without a new listener. Only time in which all images sleep counts, or under
+//! `timers` (`crates/host/src/program/running/timeline.rs`) the agreed clock. That second rule does
+//! not apply while none of its ports is reachable and one is open on the loopback. At the timeout,
+//! the start fails.
+//!
+//! A further image without ports is a worker. It has started once its processes have slept for 250
+//! ms, and under `timers` once all images' threads sleep too. At the timeout, the start fails.
 
 use super::{
     IMAGE_REST, IMAGE_SETTLE_TIMEOUT, idle, jobs,

@@ -1,7 +1,48 @@
 //! The mechanism `timers`: moves a program's clocks, and fires its timers one at a time.
 //!
-//! Time moves only while all of the program's images rest. Logs replay through these rules, which
-//! `docs/internals/formats.md` lists.
+//! Time moves only while all of the program's images rest. Logs replay through the rules below.
+//!
+//! # Rules
+//!
+//! The mechanism `timers` replaces the clock of edition 4 with these rules. After each timer, all
+//! threads of all images must sleep again.
+//!
+//! - **The clocks.** All threads see one time. It begins 505 µs after the start's agreed time, and
+//!   after a switch 5 s later. The monotonic clocks show one day at that agreed time.
+//! - **A thread that keeps reading them.** It gains 1 ms with each 16,384 reads at one time. Until
+//!   it is ahead, a read of a monotonic clock counts a 64th, because garbage collectors read that
+//!   often. No other thread sees that, and its own clock never goes back.
+//! - **A deadline.** It is rounded up to 505 µs past a millisecond.
+//! - **A relative sleep of under 1 ms, or a timer that is set for the past.** It fires once all
+//!   sleep, and moves no clock. That ends after 64 of a thread, or 1,024 of an image, that each
+//!   began by the end of the last one.
+//! - **A start.** Timers fire in order until each image listens and is ready, and then for 250 ms
+//!   and `start_wait_ms` more.
+//! - **A request's time.** It is 505 µs after its agreed time, and at least 10 µs after the clock.
+//! - **Before a request.** For 20 ms, all timers fire at their deadlines. Then only those do whose
+//!   deadline is one that was pending by then, or up to 1 ms later. At one deadline, the first
+//!   image and the oldest thread come first.
+//! - **The jump.** The clock moves to the request's time. Overdue timers fire there, that of the
+//!   youngest thread first, so that a worker precedes its supervisor.
+//! - **Steps, from edition 5 on.** Before that, the clock moves in the same way to each time 505 µs
+//!   past a multiple of 100 ms that is the first at or after a deadline, and at most 60 s before
+//!   the request. Only the first 20 ms of the whole pause fire all timers.
+//! - **A request's connection.** It is the last one's, unless the program has closed that. While
+//!   the replica has given up waiting for the program's rest, each request gets a new one.
+//! - **While the replica waits for a response, a script or an exit.** The clock moves to the next
+//!   deadline. Only a replay of a call does so faster than real time, and not after a difference.
+//! - **During a stop.** Time stands still from each exit until its orphans have their signal.
+//! - **Before a stop.** The clock moves to the switch's time as to a request's. Then all timers of
+//!   5 s fire.
+//! - **Files.** Before a request, they get the whole milliseconds of the clock. Otherwise they keep
+//!   the last such time.
+//! - **Randomness.** Before a request, timers draw from the SHA-256 of
+//!   `quorate-timers/1 timers SEED`. At a stop, SEED is that of `quorate-timers/1 stop TIME SEED`,
+//!   with the last request's.
+//! - **`timerfd_create`:** It returns a pipe, and fails with `EMFILE` beyond 512 open ones.
+//! - **`futex_waitv` and `futex_wait`:** They fail with `ENOSYS`.
+//! - **The modules for Python and Node.** They leave the clocks alone, except that `perf_counter`
+//!   gains 2^-20 s with each read in a request.
 
 use super::{
     catch_up::{CatchUp, LEAD, next_step},

@@ -17,6 +17,21 @@
 //!
 //! From edition 5 on, a plain checkpoint before that call gives a checkpoint's dump up, and the
 //! files are no longer due (rule `failed-dump-is-given-up`).
+//!
+//! # Rule `dump-needs-a-call`
+//!
+//! Until that call, the dump is not announced, and the next version dumps the raw files again. The
+//! call must come before the next switch. If no client calls, a replica orders a probe: after
+//! seconds, or after ten minutes if the program is new.
+//!
+//! # Rule `failed-dump-is-given-up`
+//!
+//! From edition 5 on, a replica whose dump fails at a checkpoint votes for a plain checkpoint.
+//! While the log has no call since that dump, nothing can be lost, so the others follow f + 1 such
+//! votes without a rehearsal. That checkpoint makes the raw files no longer due, and the program
+//! starts from them. If a call comes first, the dump is committed, and the others fetch it. So f
+//! replicas can neither give up a dump nor keep one that fails at all correct members. No replica
+//! casts such a vote after a deployment, because files that another version wrote stay due.
 
 use super::{
     COMMITTING, DumpOrder, HASHING, KEPT_PREFIX, KeptStates, StartPoint,

@@ -1,4 +1,7 @@
 //! The record that describes and commits a kept state. A packed state begins with it.
+//!
+//! A state's `note` ends with one byte, and with the version that wrote the files unless that byte
+//! is 0. It is 1 for a program's files, 2 if those are due for a dump, and 3 for a dump.
 
 use crate::program::{FilesError, files::sync_all};
 use borsh::{BorshDeserialize, BorshSerialize};

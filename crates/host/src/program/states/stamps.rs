@@ -6,6 +6,11 @@
 //!
 //! Stamps are not trusted after a reboot, which may have lost data and kept the `ctime`. Nor are
 //! they on other file systems: on tmpfs, a write through `mmap` can leave the `ctime` unchanged.
+//!
+//! A file that keeps its stamp (inode, length and `ctime`) keeps its hash, but is read again once
+//! in 31 states. Fetched states and backups are always hashed whole.
+//!
+//! The files `stamps`, `file-hashes` and `shipped-hashes` are caches, whose loss costs only time.
 
 use crate::program::files::{STAMPS_FILE, hash_entry, hash_file};
 use borsh::{BorshDeserialize, BorshSerialize};

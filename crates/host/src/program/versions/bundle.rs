@@ -7,6 +7,63 @@
 //! ```text
 //! DATA/versions/roots/HASH.bundle   that text, with mode 0600
 //! ```
+//!
+//! # Format
+//!
+//! A bundle's hash covers one JSON text without white space. An object's keys are in the order
+//! given here, and maps and sets are in byte order. The text has `services`, in the order of their
+//! start, and then `files`. The version's command line is `service NAME`, with the program's name,
+//! and `with` has the other services in the same order.
+//!
+//! A service has these keys. `name` is always written, and the others only if they are set.
+//!
+//! - **`name`:** its name, in lower case.
+//! - **`job`:** `true` if the start waits for its exit.
+//! - **`entrypoint`, `command`:** lists of words, which replace the image's. `entrypoint` also
+//!   drops its `Cmd`.
+//! - **`variables`:** a map, which overrides the image's.
+//! - **`user`, `working_folder`, `stop_signal`:** texts, which replace the image's.
+//! - **`exposed`:** the TCP ports that replace the image's; `[]` for a worker.
+//! - **`host_name`, `aliases`:** its host name, unless that is `name`, and a set of further names.
+//! - **`mounts`:** by absolute target: `{"volume":{"name":NAME,"writable":BOOL,"fills":BOOL}}`,
+//!   `{"files":POSITION}` or `"temporary"`.
+//!
+//! An entry of `files` is `{"file":BASE64}`, `{"program":BASE64}` or `{"folder":{NAME:ENTRY}}`. No
+//! owner, time, project name or order of keys enters a bundle. A deployment with a bundle, or after
+//! one, inherits none of `root`, `image`, `env_file`, `bundle` and `with`. It drops the program's
+//! own dump script if another service gets the requests.
+//!
+//! # What a program sees
+//!
+//! - **A volume.** It is `work/quorate/.volumes/NAME` of the state, which only its mounts show. A
+//!   start deletes those that no service mounts.
+//! - **NAME of an unnamed one:** `SERVICE@TARGET`, or `@PATH` for a folder of the project. In the
+//!   path, `%` becomes `%25`, `+` becomes `%2B`, and `/` becomes `+`.
+//! - **A missing volume.** It takes over the first folder with entries that one of its services has
+//!   at the target: its unnamed volume if nobody mounts that, `work/quorate/SERVICE/TARGET`, or for
+//!   the program `work/TARGET`, unless another service has another missing volume there and no
+//!   folder for it. Inner folders move first. Otherwise the first mount with `fills` whose image
+//!   has entries there fills it. Both go by the order of the start.
+//! - **A volume that a deployment adds.** Unless it will take a folder over, it gets what a service
+//!   has written at the target outside all mounts, as in edition 5.
+//! - **Mounted files.** They are read-only, with the time 0. A `file` has the mode 0644, and a
+//!   `program` or a `folder` 0755.
+//! - **`temporary`:** It is empty at each start, with the mode 1777 and the time 0.
+//! - **A target.** It follows the image's links, but none inside another mount. Outer targets are
+//!   mounted first.
+//! - **A mount point inside another mount.** It is created before any process runs. In a volume, it
+//!   is state, with the start's agreed time, and elsewhere it has the time 0. A file has the
+//!   mode 0644.
+//! - **Start and stop.** Services start one at a time, so some may follow the program. A job has
+//!   started once it has exited with 0. They stop in reverse. Positions in the network
+//!   (`crates/host/src/program/subnet.rs`) follow `with`, which includes jobs.
+//! - **Further names.** Services get them in the order of their start: `host_name`, and then
+//!   `aliases`. A name that is taken is skipped. They follow the images' names in `/etc/hosts`, and
+//!   DNS knows them.
+//! - **A dump script.** Of the further names, only its own service's resolve.
+//!   `QUORATE_STATE_FOLDERS` has the outermost writable volumes. If its user has no account,
+//!   `/etc/passwd` gets `userUID:x:UID:GID::/:/bin/sh`, in the overlay and with the file's time
+//!   kept.
 
 mod changes;
 mod check;

@@ -16,6 +16,21 @@
 //! | `layout`, `owners` | name the ways to unpack it, and keep an image's owners |
 //! | `replaced` | deletes the files of roots that no longer run |
 //! | `stream`, `entries` | read an archive's bytes and its headers |
+//!
+//! # Format
+//!
+//! A root is one uncompressed tar archive with `bin/sh` or `usr/bin/sh`, within limits
+//! (`docs/reference/limits.md`). A backup has the archive, but never the unpacked files.
+//!
+//! - **Entries.** Folders, files, symbolic links and hard links count, and others are skipped. A
+//!   later file replaces an earlier one.
+//! - **Refused:** `..` in an entry's path; an entry below a link or a file; a path that is both a
+//!   folder and not one; a hard link without an earlier file; sparse files.
+//! - **Attributes.** Modification times stay, in seconds. Modes are masked with 0755, and get 0400,
+//!   or 0700 for folders. The program's user owns everything.
+//! - **Replaced files:** `etc/passwd` and `etc/group` are those of edition 2, and `etc/hosts` names
+//!   only the loopback, until edition 5 (`crates/host/src/program/subnet.rs`).
+//! - **`PATH`:** `/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin`.
 
 mod entries;
 mod flat;

@@ -3,6 +3,13 @@
 //! A switch drops the files of a version that has executed no request, and with them its migrations
 //! (rule `start-needs-a-request`). So the replica first orders a probe, which the program executes
 //! like any request. A deployment that goes back orders none, or it would keep a bad migration.
+//!
+//! # Rule `start-needs-a-request`
+//!
+//! A switch keeps a program's files only if the program has executed a request since it started. So
+//! a version that fails, or migrates badly, leaves no trace. To keep a good migration, a replica
+//! orders a probe before it votes for the next version, if the log has no such request. It orders
+//! none for a return to the version that served last, or for a copy of the running one.
 
 use super::{
     calls::{Calls, Versions, find_calls},

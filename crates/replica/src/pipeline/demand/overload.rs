@@ -1,8 +1,22 @@
 //! Suspects a proposer under which a gateway keeps refusing requests (rule `refusals-count`).
 //!
-//! A gateway that refuses early holds no request until its deadline, so a slow proposer would look
-//! like a full link. Only another proposer can show the difference. If that one is no faster, it
-//! gets twice the time, unless its rate falls to half.
+//! # Rule `refusals-count`
+//!
+//! A gateway that keeps refusing requests for overload suspects the proposer. Otherwise a slow
+//! proposer could stay forever, because refused requests never time out.
+//!
+//! Once a gateway knows how fast its requests are ordered, it refuses those that it could not
+//! forward in time. No peer has seen them. To the gateway, a slow proposer looks like a full link,
+//! and only another proposer can show the difference.
+//!
+//! 1. The gateway suspects the proposer once it has been refusing for one deadline
+//!    (`crates/replica/src/pipeline/demand/timers.rs`). Meanwhile, the time for which it holds
+//!    requests back does not count.
+//! 2. If the next proposer is not at least a quarter faster, the link is the likely cause. So the
+//!    gateway gives it twice as many deadlines as the last one, up to 16.
+//! 3. A proposer could abuse that time. So it is suspected after any deadline in which its rate
+//!    fell to half of the best, which includes its predecessor's last.
+//! 4. After a whole deadline without a refusal, the gateway starts again at step 1.
 
 use crate::pipeline::batch::Rate;
 use quorate_types::Time;

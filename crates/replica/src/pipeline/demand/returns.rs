@@ -1,8 +1,15 @@
 //! Decides when requests are sent again to a peer whose link has returned (rule
 //! `resend-on-return`).
 //!
-//! A link drops what is sent while it is down, and lost requests keep their room in the window. A
-//! peer gets them again at most once per timeout, so that a flapping link cannot fill the uplink.
+//! A link drops what is sent while it is down, and lost requests keep their room in the window.
+//!
+//! # Rule `resend-on-return`
+//!
+//! When the link returns, a gateway again sends the requests that it has forwarded and that are not
+//! ordered: to the proposer, or through that peer while the proposer is unreachable. A proposer
+//! repeats its undecided proposals, except under `ring` and `cometbft`. Neither resets a timer.
+//! Each does this at most once per peer and timeout, so that a flapping link cannot fill the
+//! uplink.
 
 use quorate_types::{ReplicaId, Time};
 use std::{

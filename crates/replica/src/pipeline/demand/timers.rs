@@ -8,6 +8,28 @@
 //!
 //! After half the timeout, an own request goes to all replicas, so that all of them expect it. A
 //! peer's goes to the proposer. After the whole timeout or the deadline, the proposer is suspected.
+//!
+//! # Rule `time-the-oldest`
+//!
+//! A replica times only the oldest waiting request of each sender, so that a long queue does not
+//! make a correct proposer look faulty.
+//!
+//! A replica's *senders* are its own gateway, and each peer that forwards requests. A request
+//! belongs to all who sent it. If a sender's oldest request times out, the replica suspects the
+//! proposer.
+//!
+//! - The proposer serves senders in turn, each with as many bytes as the round's largest request,
+//!   within one batch. A correct one reaches every sender within 2n + `pipeline` slots. So for that
+//!   many slots, only time without any commit counts.
+//! - A backup first passes a peer's request on, because the proposer may never have seen it.
+//! - A gateway times any of its requests in full if a later one has overtaken it, or the link is
+//!   down. It was then lost or left out.
+//! - Each of a gateway's requests also has a *deadline*, so that a slow proposer is suspected too:
+//!   eight configured timeouts or two current ones, whichever is longer. Time counts only while the
+//!   instances have no backlog. Time in which the gateway holds the request back does not count
+//!   while its rate keeps growing, because that queue will soon be empty.
+//! - A replica cannot return to a view that it has left. So if one keeps suspecting alone, those
+//!   that do not lag follow it, after a delay that doubles each time.
 
 use super::overload::Overload;
 use crate::{

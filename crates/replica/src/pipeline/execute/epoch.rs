@@ -1,4 +1,9 @@
 //! Crosses the end of an epoch. Only execution does, because replays and audits must.
+//!
+//! # Rule `halves-continue`
+//!
+//! Both halves of a split start from the certified state at the end slot, with the whole log and
+//! replay table. Otherwise a write is lost, or a retry executes twice.
 
 use super::{Executed, Execution, ExecutionRules, Fresh, RequestResult};
 use crate::{

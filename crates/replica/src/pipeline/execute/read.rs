@@ -1,4 +1,9 @@
 //! Executes reads that are not ordered. They change nothing.
+//!
+//! # Rule `reads-leave-no-trace`
+//!
+//! A read never changes the replicated state. If a service inside the replicas writes, the change
+//! is dropped and the read is ordered. A program's reads go only to its read instance.
 
 use super::Execution;
 use crate::outcomes::answers;

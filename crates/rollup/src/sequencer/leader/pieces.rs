@@ -1,4 +1,8 @@
 //! Cuts the leader's records into pieces, and collects their signatures.
+//!
+//! # Rule `seal-in-pieces`
+//!
+//! One seal covers at most 1 MiB and 4,096 records, or one larger record.
 
 use super::clients::Clients;
 use crate::{

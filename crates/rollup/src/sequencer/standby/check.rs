@@ -15,6 +15,10 @@
 //! The standby keeps records that it does not seal, because they may still become final. A leader
 //! that gets no seal continues alone. The standby sends a seal only once the seal and its records
 //! are on disk (rule `durable-seals`).
+//!
+//! # Rule `durable-seals`
+//!
+//! The standby writes each seal before sending it, and posts its sealed tail when the pair ends.
 
 use crate::{
     chain::ExecutedRecord,

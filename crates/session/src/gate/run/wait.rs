@@ -1,4 +1,9 @@
 //! Waits for the outcome of a vote, and decides when to stop waiting.
+//!
+//! # Rule `never-from-the-future`
+//!
+//! A lagging instance may get a read's result that shows changes of its request which it has not
+//! asked for yet. Its further votes in that request then do not count.
 
 use super::read::LoneRead;
 use crate::gate::{

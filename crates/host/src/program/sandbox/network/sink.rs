@@ -2,6 +2,13 @@
 //!
 //! Instances must get equal replies, so those are constants, and nothing times out. Each connection
 //! has a thread of the holder, a wait for which does not look like rest.
+//!
+//! # What a program sees
+//!
+//! - **The server's address.** It is on each image's `lo`. A name other than `localhost` means
+//!   127.0.0.12, in DNS and in the last line of `/etc/hosts`.
+//! - **Its replies.** They are constants. It offers `SIZE`, `8BITMIME`, `SMTPUTF8` and
+//!   `AUTH PLAIN LOGIN`, and has no timeout.
 
 use crate::program::{
     Notice,

@@ -3,6 +3,9 @@
 //! After a checkpoint, the previous state is nearly equal to the new one. So its files are moved
 //! into the working folder, and only the blocks that differ are written. That needs no journal,
 //! because no state is ever restored from a working folder.
+//!
+//! A folder `spare/` is in `data/versions/` or `data/program/`. Its file `entry` names the state
+//! that its files were, and counts as 0 if it is missing.
 
 use super::{Listing, Name, list_roots};
 use crate::program::{

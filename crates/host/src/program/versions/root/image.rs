@@ -3,6 +3,23 @@
 //! An image's ID is the SHA-256 of its configuration, which names the hash of each plain layer. So
 //! every form of an image has the same ID. The stored form is that of `docker save`, without
 //! compression, so that a tree can point into it.
+//!
+//! # Format
+//!
+//! An image's ID is the SHA-256 of its configuration. `versions/roots/ID.tar` holds that and the
+//! uncompressed layers, in the format of `docker save`. The rules of a root, in the parent module,
+//! apply, with these differences, some of which editions 4 and 5 change:
+//!
+//! - **Layers.** A whiteout hides only lower layers. Any other entry replaces an earlier one,
+//!   except that folders merge. A parent that is a link is resolved inside the image.
+//! - **Replaced files:** `etc/passwd` and `etc/group` keep their lines, and get one for the id 1000
+//!   if they lack it. `dev`, `proc`, `quorate` and `sys` are emptied, and a missing `tmp` is added.
+//! - **Variables:** `CI`, `HOST`, `LC_ALL`, `PORT` and `PWD` are omitted, and `HOME` is that of the
+//!   image's user. The image's variables override ours, and `--env-file` overrides both.
+//!   `GLIBC_TUNABLES` and `PYTHONHASHSEED` stay, and the lists that load our modules begin with
+//!   those.
+//! - **A missing volume.** It gets the image's files at its path, with their modes and times.
+//! - **Calls that set users, groups or owners.** They succeed without effect.
 
 mod config;
 mod manifest;
