@@ -194,7 +194,11 @@ pub struct RecordedAcceptance {
     pub entry: u64,
 }
 
-/// A version of the service's program, which an operator submits to its replica.
+/// The JSON body of `POST /deploy` at the operations listener, which `quorate deploy` sends. The
+/// response is a [`StagedVersion`]. With `accept`, the replica rehearses first, without a time
+/// limit. A refusal has a code such as `deploy-drops-data`, `deploy-not-starting`,
+/// `deploy-untested`, `deploy-missing` or `deploy-outdated`. With `again`, `run` must be empty, and
+/// `files` and the readiness settings absent.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewVersion {

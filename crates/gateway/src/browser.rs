@@ -1,4 +1,8 @@
 //! Recognises the requests of browsers, and shows a person a refusal as a page.
+//!
+//! A browser's request has `Sec-Fetch-Dest`, or a `Sec-Fetch-Mode` other than `cors`. It has no
+//! `Idempotency-Key`, signature, `Quorate-Read` or `Prefer: proof`. It gets a refusal as a page if
+//! its mode is `navigate`.
 
 use crate::{
     limits::HOPS,

@@ -5,6 +5,11 @@
 //!
 //! Every member also knows the tokens in a person's forms. So only this side can tell that another
 //! site has caused a request.
+//!
+//! Browsers send `Sec-Fetch-Site` only over HTTPS. Without it, the proxy recognises another site by
+//! `Origin`, and refuses only writes. It drops a `Referer` of another origin. It reads a head of
+//! 60,000 bytes, of which 14 KiB may remain. All people of one key share its `Idempotency-Key`s, so
+//! each needs 22 characters.
 
 use crate::{codes, framing::check_head_length, proxy_url::ProxyUrl};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};

@@ -97,7 +97,10 @@ pub struct Status {
     /// For operators: the program's mail, once it has written any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mail: Option<MailStatus>,
-    /// All groups, in order.
+    /// All groups, in order. `quorate status --output json` asks each group, and adds `answers` and
+    /// `ready` (whether any of its gateways responds, or is ready), `error` (the code if none
+    /// responds), `requests_per_second` (the growth of its log) and `version` (that of its program,
+    /// which only a local development chain shows).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupGateways>,
     /// The status of layer 2, if the replica knows the sequencers' gateways.
@@ -108,6 +111,10 @@ pub struct Status {
     /// This replica's operations listener, as a URL.
     pub operations: Option<String>,
     /// Whether reasons and the hashes of versions are left out, because the reader is no operator.
+    /// A hash could confirm a guessed password. So `copy.version`, `copy.rules.first_version` and
+    /// `deployment.version` are then absent, each accepted version is empty, and zeros follow
+    /// `env-file-` and `bundle-` in `agree`. Reasons that quote nothing stay: a wrong clock, a
+    /// stalled or full disk, and an expired certificate.
     #[serde(rename = "public", default)]
     pub is_public: bool,
 }
@@ -259,7 +266,8 @@ pub struct LastHead {
 /// The status of a replica's service instance.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct InstanceStatus {
-    /// The instance's URL. The public gets the configured `service` instead.
+    /// The instance's URL, or `private://ADDRESS:PORT` in a network of its own, which no client
+    /// can reach. The public gets the configured `service` instead.
     pub url: String,
     /// `in-step`, `restoring`, `stopped` or `fenced`.
     #[serde(rename = "standing")]
@@ -269,7 +277,8 @@ pub struct InstanceStatus {
     /// About how long the replay of a restoring instance will still take.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds_left: Option<u64>,
-    /// Whether the program is restarting for a checkpoint or a deployment, or has just done so.
+    /// Whether the program is restarting for a checkpoint or a deployment, or did so in the last 35
+    /// s.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub switching: bool,
     /// The reason why the instance is not in step.

@@ -4,6 +4,20 @@
 //! program handles a request, the standard functions for time and randomness then return agreed
 //! values. These derive from `Quorate-Time`, `Quorate-Seed` and a secret that the instances share,
 //! so no client can predict a token. The modules are in `crates/host/agreed`.
+//!
+//! The Python module knows `http.server`, Werkzeug, gunicorn, waitress, cheroot, gevent, uvicorn,
+//! hypercorn, Daphne, aiohttp, Tornado and Sanic. Neither module reaches an executable with the
+//! interpreter built in. Measured durations are nearly zero, unless they exceed 5 s. ASGI
+//! background tasks are safe if they take under a second.
+//!
+//! Each process gets its own random values. With `trace`, they derive from the current request.
+//! Otherwise the module counts each command's starts in `$TMPDIR/.quorate-starts`. Instances may
+//! then differ if the program deletes that folder, starts equal commands concurrently, or starts a
+//! script in an unordered read. Without `namespaces`, a script that runs as another user cannot
+//! read the secret, and fails.
+//!
+//! The mechanism `java` loads an agent through `JAVA_TOOL_OPTIONS`, which edits only the runtime's
+//! classes. It skips an edit that fails, and prints `quorate: skipped`.
 
 mod secret;
 

@@ -4,6 +4,17 @@
 //! improve it. Lost data, a failed save or a version that does not start is a *fault*. A rehearsal
 //! that can tell nothing leaves a *doubt*. Both withhold the vote.
 //!
+//! A *mark* is a word that a successful write had in a value of its body or query, and that no
+//! earlier response had. A *probe* is a request that asks for data: a logged `GET`, a `GET` of a
+//! write's path or `Location`, or a `POST` that shows another request's mark and answers equally
+//! twice, as in GraphQL. A *repeat* is a logged write, or a read with a 4xx other than 404, that is
+//! sent both to the restarted instance and to a *control* that has not restarted. A new version
+//! gets no repeats, because it may accept more. Paths with `logout` or `signout` are never sent
+//! again.
+//!
+//! The sample is bounded, so a client can crowd marks out of it, and can cause rehearsals by
+//! inventing kinds. Messages name paths and entries, but no query or body.
+//!
 //! Each module uses only those after it.
 //!
 //! | module | job |

@@ -190,8 +190,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          group. A group that has one cannot split.";
     "outbox-call-invalid":
         "The service lists a call that replicas may not send. It stays unsent, and takes one of \
-         its destination's 64 positions. Let the service delete it, or add its destination. See \
-         docs/tasks/outside-calls.md.";
+         its destination's positions in the list. Let the service delete it, or add its \
+         destination. See docs/tasks/outside-calls.md.";
     "outbox-call-failed":
         "A call got no final response. Replicas take turns to send it again, with pauses of up to \
          10 minutes. Check the receiver, and `[outbox]` in this replica's configuration.";

@@ -16,6 +16,11 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub enum ChainRules {
     /// Version 1, for chains whose policy names no version.
+    ///
+    /// Such a chain allows 64 MiB of requests in progress, and 8 MiB of responses per slot. Git's
+    /// responses stay unchanged. An instance's responses still count after it has answered a
+    /// request of that slot that counts as not executed. `docs/reference/older-releases.md` has
+    /// what users notice.
     #[default]
     V1,
     /// Version 2, for new chains.

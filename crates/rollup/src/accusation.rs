@@ -7,6 +7,11 @@
 //!
 //! A void receipt is no evidence: a later term can fill its position again, and an honest sequencer
 //! may lose its tail. So the charge of a false answer needs an [`OrderProof`].
+//!
+//! A third charge, `two-orders`, is for two seals with different orders in one term. A file of
+//! evidence is `{"id": SEQUENCER, "evidence": {"charge": .., "messages": [.., ..]}}`, with both
+//! messages in Base64. They are signed seals for `two-orders`, and otherwise this module's Borsh
+//! types.
 
 use crate::{
     message::{BATCH_BYTES_MAX, BaseAnswer, Batch, evidence_json, has_signed},

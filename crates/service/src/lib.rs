@@ -69,8 +69,8 @@ use quorate_types::{Index, Request, Response};
 /// - Answer a bad request with an error status such as 400. Never panic: a panic stops every
 ///   replica.
 pub trait Service: Send {
-    /// Handles one request. The request has only the headers that the proof covers, and only
-    /// covered response headers reach the client.
+    /// Handles one request. Only the headers that a proof covers or binds pass in either
+    /// direction. `docs/reference/http.md` lists them.
     fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response;
 
     /// Returns the extra request headers and response headers, in lower case, that proofs cover for
@@ -86,6 +86,8 @@ pub trait Service: Send {
     /// Returns the tenant to which a key of the state belongs. When a group splits, each half
     /// deletes the keys of the other's tenants, and keeps those without one. The results must never
     /// change.
+    ///
+    /// Return the tenant percent-decoded. A wrong one can delete the key at its owner.
     fn tenant_of(&self, _key: &[u8]) -> Option<Vec<u8>> {
         None
     }

@@ -3,6 +3,10 @@
 //! Each request carries the hash of the previous one, and its name derives from its own hash. The
 //! sidecar checks both. If a faulty client side sends different requests, the instances therefore
 //! use different names at the gate: their votes never add up, and the gate blames none of them.
+//!
+//! The header is `Quorate-Chain`. A name holds 80 bits of its request's hash, or 16 with an
+//! `Idempotency-Key`. A sidecar answers 409 on a mismatch. It accepts gaps, because it misses
+//! requests while it is down.
 
 use crate::auth::{CoveredRequest, hex};
 use quorate_types::Digest;

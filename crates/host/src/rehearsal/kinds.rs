@@ -1,6 +1,19 @@
 //! Sorts calls and files into *kinds*, and remembers those that a passed rehearsal has *covered*.
 //!
 //! A checkpoint may skip its rehearsal only if all its kinds are covered.
+//!
+//! A kind is covered once a rehearsal has done the following:
+//!
+//! - For a successful request's method and route, and each field of a write: sent such a request.
+//! - For a field with marks: seen one after the restart, or none before it either.
+//! - For a 4xx's method, route and status, and the number of refused logins for one account: got
+//!   that status after the restart.
+//! - For a changed file outside the volumes: found that it is a cache. Then the restarted instance
+//!   has the same bytes, or reads alone produce them.
+//!
+//! A read's 404 has no kind, and nor has a 429 whose `Retry-After` is at most a minute. A replica
+//! forgets its kinds at a restart, a new version or a failed rehearsal. Dumps and `deploy` never
+//! skip their rehearsal.
 
 use super::routes::route_of;
 use std::{

@@ -3,6 +3,10 @@
 //! A replay brings that fault back, so at the log's end no probe gets an answer. Then the whole
 //! switch is rehearsed at an earlier entry. At the end, an instance only saves and starts again.
 //! It must then show what the earlier one has, and the later writes too.
+//!
+//! This applies once two requests since the last switch are unanswered. It ends in doubt if a new
+//! kind of lock came after the earlier entry, or a new kind of write that no read shows after the
+//! restart.
 
 use super::{
     comparison::{Answer, Expectations, Observation},

@@ -2,6 +2,13 @@
 //!
 //! The running version gets the repeats twice: after a restart, and as a control without one. No
 //! repeat precedes the save, where it could save what would be lost.
+//!
+//! A restart has lifted a lock if:
+//!
+//! - the control refuses a repeat, and the restarted instance accepts it;
+//! - only the control answers 423 or 429, unless the repeats have used up a quota themselves;
+//! - only the control answers a login with 400 or 403 instead of 401;
+//! - a probe that was refused, such as a link that works once, gets its data without a new login.
 
 use super::{
     comparison::{LOCKS, TOO_MANY_REQUESTS, UNAVAILABLE, is_denial},

@@ -13,6 +13,18 @@
 //! (that many lines: the body of the replicas' response)
 //! (the proof of that exchange, to the end)
 //! ```
+//!
+//! `Quorate-Final` carries this text as an RFC 8941 byte sequence. A verifier checks that:
+//!
+//! 1. The proof covers the embedded exchange.
+//! 2. That exchange is a `POST` to `/.well-known/quorate-layer2/batch` with status 200, and its
+//!    last `content-digest` matches the embedded answer.
+//! 3. The answer begins with `quorate-batch/1`, `result executed`, `first N`, `count N` and
+//!    `outcomes BASE64`.
+//! 4. The path leads from leaf `place - first` of `count` to `outcomes`.
+//!
+//! An outcome that the answer lists as `unconfirmed` has 32 zero bytes as its exchange, so no
+//! response matches it.
 
 use super::{error::ReceiptError, members::layer_members, outcome::outcome_of};
 use crate::{

@@ -1,4 +1,14 @@
 //! The soft receipt: the header `Quorate-Soft`, an RFC 8941 dictionary with a fixed member order.
+//!
+//! | members | meaning |
+//! |---|---|
+//! | `id` | the receipt's name, which is not signed |
+//! | `place`, `time`, `salt`, `path` | the outcome, and its path to the seal's `outcomes` |
+//! | `epoch`, `first`, `next`, `chain`, `clock`, `end`, `hold`, `stored` | the seal |
+//! | `by`, `promise` | the leader, and its Ed25519 signature |
+//! | `with`, `seal` | the standby and its signature, if any |
+//!
+//! The deadline is `time + end - clock`.
 
 use super::{
     error::ReceiptError,

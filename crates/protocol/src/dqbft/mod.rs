@@ -77,6 +77,13 @@
 //! | `watch` | suspecting a leader that delays others |
 //! | `reinstate` | giving a lane back to its owner |
 //! | `status` | one `Status` message for all instances |
+//!
+//! # Deviations from the paper
+//!
+//! - A slot refers to several lanes, and carries the agreed time.
+//! - A backup votes for a reference to a proposal that it has seen, even if the lane has changed
+//!   view since. So a failure in a lane never gets the order's primary replaced.
+//! - Clients are not assigned to replicas. The replay table removes duplicates.
 
 mod lane;
 mod order;

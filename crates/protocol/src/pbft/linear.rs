@@ -13,6 +13,9 @@
 //! A received certificate stays apart from the single votes. Among those, a signer's conflicting
 //! vote would hide its vote in the certificate.
 //!
+//! SBFT's fast path needs a vote from every replica, so the farthest one would set the latency. It
+//! also needs another view change.
+//!
 //! # Rule `linear-phases`
 //!
 //! Under `linear-pbft` and `linear-dqpbft`, a backup sends its votes to the primary instead of to

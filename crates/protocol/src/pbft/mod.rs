@@ -80,6 +80,11 @@
 //! | [`evidence`] | what convicts a replica, and how a third party checks it |
 //!
 //! The files `testdata/*.txt` show what replicas do, message by message.
+//!
+//! # Limits
+//!
+//! - A primary may be as slow as the timeouts allow.
+//! - After all replicas restart together, even a small lag may need a state transfer.
 
 mod linear;
 #[cfg(test)]

@@ -5,6 +5,37 @@
 //! height. The **ordering group**, a PBFT cluster that all groups share, takes the first. Its
 //! proven answer is the **group record**. A term is a `View`, and a block height is a `Slot`.
 //!
+//! A **round** holds the blocks that were ordered at one agreed time, and yields the seed that
+//! picks the next leaders. A leader also complains without a waiting block, if only its complaint
+//! is missing for a view timeout. So f Byzantine members can end an idle term.
+//!
+//! # Epochs
+//!
+//! The next members post their epoch proof to the ordering group, and wait for a record that names
+//! their policy. That record begins at the end slot, so later blocks of the ended epoch are
+//! dropped. The ordering group takes such proofs only from its own epoch 1 on, so its older log
+//! replays unchanged. Replacing a lost group takes two of its epochs. The first closes the group,
+//! which makes its height final, so operators can count the blocks that a backup lacks. The second
+//! names one recovery.
+//!
+//! # Deviations from the paper
+//!
+//! | paper | here | why |
+//! |---|---|---|
+//! | clients send to all members | they send to any gateway | plain HTTP clients work |
+//! | a poll returns to the leader | it ends at a majority | it takes half the hops |
+//! | one vote per request | one vote per block | a block with an invalid request is refused whole |
+//! | leaders exchange blocks twice | the ordering group decides | two exchanges cannot agree |
+//! | a round waits for all groups | it has the blocks that arrived | a slow group delays nobody |
+//! | a leader makes one block | it makes 64 | several blocks can be in progress |
+//! | the seed picks any leader | each member leads once per cycle | a seed can be steered |
+//! | a group splits when it has doubled | operators decide | a split cannot be undone |
+//! | all groups stop for a split | only that group pauses | no other has its state |
+//! | any quarter of all nodes may be faulty | the bounds hold per group | groups are fixed |
+//! | some groups may be captured | those can forge responses | only they execute their blocks |
+//!
+//! `tests.rs` has a test for each of the paper's six anomalies.
+//!
 //! # Messages
 //!
 //! | message | from -> to | when |

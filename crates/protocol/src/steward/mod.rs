@@ -41,6 +41,29 @@
 //! | `batches` | what a new primary must fetch before it starts its view |
 //! | `turns` | who represents a site |
 //! | `announcer` | when `ChangeVotes` are sent |
+//!
+//! # Timers
+//!
+//! `quorate init` computes the view timeout from `--wan-rtt`, and replicas derive the others from
+//! it. So representatives are replaced before the primary, and the primary before its site.
+//!
+//! | timer | on expiry, a replica | value |
+//! |---|---|---|
+//! | turn (T1) | that lacks a site's message votes for the next turn | 3 round trips, or 500 ms |
+//! | view (T2) | of the leading site votes for the next view | 2f + 2 turn timeouts |
+//! | site (T3) | of another site votes for the next site | 2 view timeouts |
+//!
+//! # Deviations from the paper
+//!
+//! - A site signs with a quorum of Ed25519 signatures, not a threshold signature. So every replica
+//!   knows all keys. All sites have the same size.
+//! - Requests go straight to the primary, and need not be signed.
+//! - The leading site also sends an accept. In the paper, its proposal counts as one.
+//! - Every view change needs a global quorum, because other sites can decide a proposal before any
+//!   correct member of the leading site has persisted its certificate.
+//! - Representatives belong to a pair of sites, and change without a view change.
+//! - Timeouts come from a configured round trip. T3 is twice T2, not f + 3 times.
+//! - Only reads with `after` are answered inside one site.
 
 mod announcer;
 mod batches;

@@ -27,6 +27,21 @@
 //! | this one | the transfers |
 //! | `outline` | how large bodies are removed from a message and put back |
 //! | `store` | the recently seen bodies |
+//!
+//! # Time and memory
+//!
+//! Pieces use a second connection, so other requests are ordered meanwhile. A gateway times its
+//! transfers, and has at most 32 MiB in progress, or what its links carry in a quarter of the
+//! timeout. It treats a body above [`MEDIUM_BYTES`] as large too, unless that is known to take less
+//! than a second on an idle connection, or the engine is CometBFT. Responses and values of a state
+//! transfer are not offered: the receiver fetches them when a message names them.
+//!
+//! Bodies are held in memory: 72 MiB per peer, and 144 MiB of this replica's own. The window holds
+//! 96 MiB of undecided proposals, plus two per lane. For lagging replicas it keeps about 1 MiB per
+//! slot and lane, or 32 MiB under a Byzantine proposer.
+//!
+//! A large request gets extra time to be ordered. So a Byzantine primary can backdate one of 32 MiB
+//! by 6 s, or by 34 s after three failed views.
 
 mod outline;
 mod store;

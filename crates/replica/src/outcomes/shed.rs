@@ -3,6 +3,10 @@
 //! Such an answer often depends on real time, so a replay would serve the request. No client was
 //! told that it succeeded. So a replay leaves it out. If a later answer shows that it had an effect
 //! after all, the replay executes it, and ignores its answer. Every other answer must match.
+//!
+//! Such an answer is a 408, a 429 or a 5xx. The replay leaves out all later entries with that
+//! status too, and for a 500 only those with its method and route. So it still stops if some of
+//! those requests had a visible effect and others had none.
 
 use super::{answers::is_reserved, difference::Difference};
 use quorate_types::{Exchange, Index};

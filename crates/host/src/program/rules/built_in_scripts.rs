@@ -1,5 +1,39 @@
 //! The dump scripts that every member has. Logs replay through their texts, so a correction gets a
 //! new name. A family's name means its newest script in a version's edition.
+//!
+//! `docs/tasks/database.md` has what users usually meet. These are the further rules of the second
+//! scripts. Both leave empty files, settings, keys and certificates in the data folder, and fail on
+//! an unreadable folder other than `lost+found`.
+//!
+//! # PostgreSQL
+//!
+//! The server's options are those after `postgres`, `postmaster`, `*entrypoint` or `*.sh` in the
+//! image's command.
+//!
+//! - It compares rows, sequences, large objects, roles, owners, rights, text search settings and
+//!   the bodies of functions. Of other definitions, it counts the functions and operators that each
+//!   uses, without the built-in ones. So it misses a definition that used a built-in operator and
+//!   its overload, and gets the overload twice.
+//! - It only counts an extension's tables, and compares its rows and sequences only where the
+//!   extension marks them for dumps.
+//! - It also fails on databases that refuse connections, an extension's changed dictionaries, own
+//!   tables in system schemas, `ALTER ROLE ALL SET`, outdated generated columns, and a definition
+//!   that would now find another overload, such as a view with `@>` that is older than `intarray`.
+//! - It does not keep the ICU provider of `template0`. Materialised views are refreshed as their
+//!   owners, so they get only the rows that policies show those roles.
+//! - Transaction ids keep growing, because each dump moves the counter to the next multiple of
+//!   2^20. Members' counters differ slightly, so their dumps differ if the counters lie on both
+//!   sides of a multiple.
+//!
+//! # MariaDB
+//!
+//! - It compares rows, sequences, counters, constant defaults, the labels of `ENUM` and `SET`, and
+//!   the names of triggers.
+//! - It also fails on databases in `--ignore-db-dirs`, labels with invalid bytes, a stored
+//!   generated column that now computes other values, and a default that uses a sequence of a
+//!   database whose name sorts later.
+//! - It drops the statistics of `ANALYZE TABLE .. PERSISTENT`, because `mysql.column_stats` can
+//!   hold values of deleted rows.
 
 use quorate_proof::sha256;
 use quorate_types::Digest;

@@ -3,6 +3,10 @@
 //! It runs code that only one operator has accepted, with the real data. Its start could even reset
 //! a database under the live instance. So it gets a private network in every edition, which ends
 //! TCP, UDP and abstract sockets. The machine's sockets with a path are closed like keys.
+//!
+//! In an image, or before Landlock 9, that misses a socket that appears in an open folder after the
+//! instance has started. A folder with too many entries to search for sockets leaves a doubt.
+//! Before edition 5, the instance's images share one loopback.
 
 use super::mounts::context;
 use quorate_system::files::ignore_not_found;
