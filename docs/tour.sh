@@ -64,7 +64,7 @@ step() {
   command=$(substitute "$2")
   echo "\$ $command"
   bash -c "$command" >"$work/out" 2>"$work/err" || got=$?
-  cat "$work/out" "$work/err" | cut -c1-200
+  cat "$work/err" "$work/out" | cut -c1-200
   [ "$got" -eq "$expected" ] || fail "exited with $got instead of $expected"
 }
 # expect FILE PATTERN: fails unless a line of the step's `out` or `err` matches the extended regex.
