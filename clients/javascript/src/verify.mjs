@@ -435,25 +435,19 @@ async function rootOfPath(leaf, { index, size, path }) {
  * @type {(policy: Policy, head: Head) => Promise<Checkpoint>} */
 async function checkHead(policy, { origin, size, root, head, signatures }) {
   origin === policy.origin || fail("origin-differs", "the head belongs to another log");
-  const signed = new Set();
-  let isLogSigned = false;
   const witnesses = cosignersOf(policy);
   const certified = await expandCertificates(witnesses, signatures);
-  for (const { name, id, bytes } of [...signatures, ...certified]) {
-    // Unknown keys are ignored. One invalid signature from a known key invalidates the head.
-    const known = policy.keys.get(`${name} ${id}`);
-    if (known === undefined) continue;
-    const wrong = () => fail("signature-wrong", `the signature of ${name} is invalid`);
-    const timeBytes = known.kind === LOG ? 0 : 8;
-    if (bytes.length !== timeBytes + 64) wrong();
-    const time = bytes.subarray(0, timeBytes).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
-    if (time >= 1n << 63n) wrong();
-    const message = known.kind === LOG ? head : `cosignature/v1\ntime ${time}\n${head}`;
-    if (!(await isSigned(known.key, ascii(message), bytes.subarray(timeBytes)))) wrong();
-    if (known.kind === LOG) isLogSigned = true;
-    else signed.add(known);
-  }
-  isLogSigned || fail("log-signature-missing", "no log key of the policy signed the head");
+  // Unknown keys are ignored. One invalid signature from a known key invalidates the head.
+  const lines = [...signatures, ...certified].flatMap(({ name, id, bytes }) => {
+    const signer = policy.keys.get(`${name} ${id}`);
+    return signer ? [{ signer, bytes }] : [];
+  });
+  const results = await Promise.all(lines.map((it) => signsHead(it.signer, head, it.bytes)));
+  const wrong = lines[results.indexOf(false)];
+  if (wrong) fail("signature-wrong", `the signature of ${wrong.signer.name} is invalid`);
+  const signed = new Set(lines.map(({ signer }) => signer));
+  lines.some(({ signer }) => signer.kind === LOG) ||
+    fail("log-signature-missing", "no log key of the policy signed the head");
   const counted = new Set(witnessesOf(policy.quorum));
   const names = witnesses.filter((it) => counted.has(it) && signed.has(it)).map((it) => it.name);
   if (!isSatisfied(policy.quorum, signed)) {
@@ -464,6 +458,16 @@ async function checkHead(policy, { origin, size, root, head, signatures }) {
     signers: names.length, replicas: counted.size, names, size: plain(size), root, origin,
     ended: false,
   };
+}
+
+/** Checks a log key's signature, or a cosignature with its time.
+ * @type {(signer: Key, head: string, bytes: Uint8Array) => Promise<boolean>} */
+async function signsHead({ kind, key }, head, bytes) {
+  const timeBytes = kind === LOG ? 0 : 8;
+  if (bytes.length !== timeBytes + 64) return false;
+  const time = bytes.subarray(0, timeBytes).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
+  const message = kind === LOG ? head : `cosignature/v1\ntime ${time}\n${head}`;
+  return time < 1n << 63n && (await isSigned(key, ascii(message), bytes.subarray(timeBytes)));
 }
 
 /** Returns the cosignature lines that the compact certificates of these witnesses replace.
@@ -638,10 +642,21 @@ function comments(text, kind) {
   return text.split("\n").filter((it) => it.startsWith(start)).map((it) => it.slice(start.length));
 }
 
+/** The last file that was given as a policy. Most callers give the same one each time.
+ * @type {{ source: string, policy: Policy } | undefined} */
+let lastParsed;
+
 /** Parses a policy, unless it is already parsed. */
 async function toPolicy(/** @type {PolicyInput} */ policy) {
   if (policy instanceof Policy) return policy;
-  if (typeof policy === "string" || isBytes(policy)) return await parsePolicy(policy);
+  if (typeof policy === "string" || isBytes(policy)) {
+    // The copy keeps a caller who reuses the bytes from changing what is remembered.
+    const file = typeof policy === "string" ? policy : Uint8Array.from(policy);
+    const source = typeof file + frontOf(file, file.length);
+    if (lastParsed?.source === source) return lastParsed.policy;
+    lastParsed = { source, policy: await parsePolicy(file) };
+    return lastParsed.policy;
+  }
   const hasChanged = (policy.parts ?? [policy]).some(({ epoch }) => epoch);
   return await parsePolicy(hasChanged ? policy.chainText ?? policy.text : policy.text);
 }
@@ -1286,11 +1301,11 @@ export function parseResponse(file, method) {
 }
 
 function messageParts(/** @type {Uint8Array} */ file) {
-  // Latin-1 preserves bytes outside ASCII. A later check refuses them in covered headers.
-  const text = latin1(file);
-  const end = text.indexOf("\r\n\r\n");
+  const end = file.findIndex((byte, at) =>
+    byte === 13 && file[at + 1] === 10 && file[at + 2] === 13 && file[at + 3] === 10);
   end >= 0 || fail("file-truncated", "the header section does not end");
-  const lines = text.slice(0, end).split("\r\n");
+  // Latin-1 preserves bytes outside ASCII. A later check refuses them in covered headers.
+  const lines = latin1(file.subarray(0, end)).split("\r\n");
   const malformed = () => fail("file-header-line", "a header line is malformed");
   if (lines.some((line) => /[\x00-\x08\x0a-\x1f\x7f]/.test(line))) malformed();
   /** @type {Fields} */
@@ -1323,12 +1338,23 @@ const SMALL_ORDER = [0n, 1n, P - 1n, EIGHTH, P - EIGHTH];
 
 /** Returns whether the bytes canonically encode a curve point that is not of small order. */
 function isSoundPoint(/** @type {Uint8Array} */ bytes) {
-  const y = littleEndian(bytes) & (2n ** 255n - 1n);
-  if (y >= P || SMALL_ORDER.includes(y)) return false;
+  const y = strictY(bytes);
+  if (y === undefined) return false;
   // x^2 = (y^2 - 1) / (d y^2 + 1) is solvable exactly if numerator times denominator is a square.
   const square = y * y;
   return isSquare(((square - 1n) * (D * square + 1n)) % P);
 }
+
+/** Returns a point's y coordinate, unless it is not canonical, or of small order. */
+function strictY(/** @type {Uint8Array} */ bytes) {
+  const y = littleEndian(bytes) & (2n ** 255n - 1n);
+  return y < P && !SMALL_ORDER.includes(y) ? y : undefined;
+}
+
+/** For the bytes of each key in use: WebCrypto's key, and the results of its last signatures.
+ * @type {WeakMap<Uint8Array, { imported: CryptoKey, results: Map<string, Promise<boolean>> }>} */
+const usedKeys = new WeakMap();
+const RESULTS_MAX = 8;
 
 /**
  * Verifies a signature. Libraries disagree about points of small order, non-canonical encodings and
@@ -1337,14 +1363,22 @@ function isSoundPoint(/** @type {Uint8Array} */ bytes) {
  */
 async function isSigned(key, message, signature) {
   const isStrict = littleEndian(signature.subarray(32)) < L;
-  if (!isStrict || !isSoundPoint(signature.subarray(0, 32))) return false;
-  const imported = await importKey(key);
-  return await subtle().verify("Ed25519", imported, signature.slice(), message.slice());
+  if (signature.length !== 64 || !isStrict || !strictY(signature.subarray(0, 32))) return false;
+  const used = usedKeys.get(key) ?? { imported: await importKey(key), results: new Map() };
+  usedKeys.set(key, used);
+  // The responses of one batch have the same signatures.
+  const signed = latin1(signature) + latin1(message);
+  const result = used.results.get(signed) ??
+    subtle().verify("Ed25519", used.imported, signature.slice(), message.slice());
+  if (used.results.size >= RESULTS_MAX) used.results.clear();
+  used.results.set(signed, result);
+  return await result;
 }
 
 async function importKey(/** @type {Uint8Array} */ key) {
+  const webCrypto = subtle();
   try {
-    return await subtle().importKey("raw", key.slice(), "Ed25519", false, ["verify"]);
+    return await webCrypto.importKey("raw", key.slice(), "Ed25519", false, ["verify"]);
   } catch (error) {
     // `parsePolicy` has validated the key, so the failure must come from the algorithm.
     return fail("ed25519-unavailable", `this platform's WebCrypto has no Ed25519 (${error})`);
@@ -1404,7 +1438,7 @@ function valuesOf(fields, name) {
 
 /** Lowercases only ASCII letters, because some other letters have a lowercase form in ASCII. */
 const lowerAscii = (/** @type {string} */ name) =>
-  name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+  (/[^ -~]/.test(name) ? name.replace(/[A-Z]/g, (it) => it.toLowerCase()) : name.toLowerCase());
 
 /** Returns the value of a header that may occur at most once.
  * @type {(fields: Fields, name: string) => string | undefined} */
@@ -1442,7 +1476,7 @@ const isKeyName = (/** @type {string} */ name) => /^[^\p{White_Space}+\x00-\x1f]
 function unbase64(/** @type {string} */ text) {
   try {
     const decoded = atob(text);
-    return btoa(decoded) === text ? Uint8Array.from(decoded, (c) => c.charCodeAt(0)) : undefined;
+    return btoa(decoded) === text ? ascii(decoded) : undefined;
   } catch {
     return undefined;
   }
@@ -1457,16 +1491,21 @@ function byteSequence(/** @type {string} */ value) {
 function latin1(/** @type {Uint8Array} */ bytes) {
   let text = "";
   for (let at = 0; at < bytes.length; at += 4096) {
-    text += String.fromCharCode(...bytes.subarray(at, at + 4096));
+    text += Reflect.apply(String.fromCharCode, undefined, bytes.subarray(at, at + 4096));
   }
   return text;
 }
 
 const base64 = (/** @type {Uint8Array} */ bytes) => btoa(latin1(bytes));
-const hex = (/** @type {Uint8Array} */ bytes) =>
-  Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+const HEX = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
+const hex = (/** @type {Uint8Array} */ bytes) => bytes.reduce((text, byte) => text + HEX[byte], "");
 const utf8Bytes = (/** @type {string} */ text) => new TextEncoder().encode(text);
-const ascii = (/** @type {string} */ text) => Uint8Array.from(text, (c) => c.charCodeAt(0));
+
+function ascii(/** @type {string} */ text) {
+  const bytes = new Uint8Array(text.length);
+  for (let at = 0; at < text.length; at += 1) bytes[at] = text.charCodeAt(at);
+  return bytes;
+}
 
 function utf8(/** @type {Uint8Array} */ bytes) {
   try {
@@ -1476,6 +1515,9 @@ function utf8(/** @type {Uint8Array} */ bytes) {
   }
 }
 
+/** Node's own hash is many times as quick as its WebCrypto, which waits for another thread. */
+const nodeCrypto = Reflect.get(globalThis, "process")?.getBuiltinModule?.("node:crypto");
+
 async function sha256(/** @type {ArrayLike<number>[]} */ ...parts) {
   const joined = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
   let at = 0;
@@ -1483,7 +1525,8 @@ async function sha256(/** @type {ArrayLike<number>[]} */ ...parts) {
     joined.set(part, at);
     at += part.length;
   }
-  return new Uint8Array(await subtle().digest("SHA-256", joined));
+  const digest = nodeCrypto?.hash("sha256", joined, "buffer") ?? subtle().digest("SHA-256", joined);
+  return new Uint8Array(await digest);
 }
 
 const contentDigest = async (/** @type {Uint8Array} */ body) =>

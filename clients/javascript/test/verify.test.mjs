@@ -568,11 +568,49 @@ test("groups nest, and the verdict counts the witnesses in them", async () => {
   assert.equal(await verdictOf({ ...whole, policy: deep(33) }), "policy-nesting");
 });
 
+// ---- What the verifier remembers
+
+test("a remembered signature counts only for its own head and key", async () => {
+  const policy = await parsePolicy(example().policy);
+  const { response } = example();
+  const header = /^quorate-proof: :(.*):\r$/im.exec(text(response))[1];
+  const note = Buffer.from(header, "base64").toString().split("\n\n").slice(1).join("\n\n");
+  const check = (checkpoint) => verifyCheckpoint({ policy, checkpoint }).catch((it) => it.code);
+  const [origin, size, root, , ...lines] = note.split("\n");
+  const [first, second] = lines.slice(1).map((line) => line.split(" "));
+  const [id, other] = [first, second].map((line) => Buffer.from(line[2], "base64"));
+  const borrowed = Buffer.concat([id.subarray(0, 4), other.subarray(4)]).toString("base64");
+  for (const forged of [
+    [origin, Number(size) + 1, root, "", ...lines].join("\n"),
+    note.replace(first[2], borrowed),
+  ]) {
+    assert.equal((await check(note)).signers, 3);
+    assert.equal(await check(forged), "signature-wrong");
+    assert.equal(await check(forged), "signature-wrong");
+  }
+});
+
+test("a policy whose bytes have changed in place is parsed again", async () => {
+  const exchange = { ...example(), policy: new Uint8Array(Buffer.from(example().policy)) };
+  assert.match(await verdictOf(exchange), /^verified/);
+  exchange.policy[exchange.policy.length - 1] = 0x20;
+  assert.equal(await verdictOf(exchange), "policy-malformed");
+});
+
 // ---- Platforms
+
+test("without Node's own hash, the verdict is the same", async (context) => {
+  if (process.getBuiltinModule) context.mock.method(process, "getBuiltinModule", () => undefined);
+  const url = new URL("verify.mjs?portable", import.meta.resolve("quorate-client"));
+  const portable = await import(url);
+  assert.deepEqual(await portable.verify(example()), await verify(example()));
+});
 
 test("without WebCrypto, or without Ed25519 in it, nothing is accepted", async () => {
   const original = Object.getOwnPropertyDescriptor(globalThis, "crypto");
   const { subtle } = globalThis.crypto;
+  // A policy that is in use has imported its keys already.
+  const policy = await parsePolicy(example().policy);
   const without = {
     digest: (...parts) => subtle.digest(...parts),
     importKey: async () => {
@@ -587,7 +625,7 @@ test("without WebCrypto, or without Ed25519 in it, nothing is accepted", async (
       [{ subtle: without }, "ed25519-unavailable"],
     ]) {
       Object.defineProperty(globalThis, "crypto", { value: crypto, configurable: true });
-      assert.equal(await verdictOf(example()), code);
+      assert.equal(await verdictOf({ ...example(), policy }), code);
     }
   } finally {
     Object.defineProperty(globalThis, "crypto", original);

@@ -1,6 +1,5 @@
 """Tests saved policy chains, and the saved exchanges of their epochs."""
 
-import functools
 import json
 import random
 from base64 import b64decode, b64encode
@@ -60,8 +59,7 @@ def test_a_chain_verifies_the_exchanges_of_each_epoch(kind, check):
         check(chain.first, *recorded(f"{kind}-2"))
 
 
-def test_a_change_of_any_byte_is_refused(monkeypatch):
-    monkeypatch.setattr(verifier, "is_signed", functools.cache(verifier.is_signed))
+def test_a_change_of_any_byte_is_refused():
     for at, byte in enumerate(SHORT):
         for other in {ord("B" if byte == ord("A") else "A"), byte ^ 1}:
             assert isinstance(epoch_or_code(SHORT[:at] + bytes([other]) + SHORT[at + 1 :]), str), at

@@ -1191,16 +1191,24 @@ SMALL_ORDER = {0, 1, P - 1, EIGHTH, P - EIGHTH}  # the y coordinates of the eigh
 @functools.lru_cache(maxsize=4096)
 def is_sound(encoded: bytes) -> bool:
     """Returns whether the bytes canonically encode a curve point that is not of small order."""
-    y = int.from_bytes(encoded, "little") & (2**255 - 1)
-    if y >= P or y in SMALL_ORDER:
+    y = strict_y(encoded)
+    if y is None:
         return False
     # x^2 = (y^2 - 1) / (d y^2 + 1) is solvable exactly if numerator times denominator is a square.
     return pow((y * y - 1) * (D * y * y + 1), (P - 1) // 2, P) == 1
 
 
+def strict_y(encoded: bytes) -> Optional[int]:
+    """Returns a point's y coordinate, unless it is not canonical, or of small order."""
+    y = int.from_bytes(encoded, "little") & (2**255 - 1)
+    return y if y < P and y not in SMALL_ORDER else None
+
+
+# The responses of one batch have the same signatures.
+@functools.lru_cache(maxsize=256)
 def is_signed(key: bytes, message: bytes, signature: bytes) -> bool:
     """Verifies a signature. Libraries disagree about weak points and large S, so it checks them."""
-    if not is_sound(signature[:32]) or int.from_bytes(signature[32:], "little") >= L:
+    if strict_y(signature[:32]) is None or int.from_bytes(signature[32:], "little") >= L:
         return False
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
