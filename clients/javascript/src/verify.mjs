@@ -431,6 +431,9 @@ async function rootOfPath(leaf, { index, size, path }) {
   return last === 0n ? root : undefined;
 }
 
+/** A forged head wastes at most so many checks. */
+const PARALLEL_SIGNATURES = 8;
+
 /** Checks that the head belongs to the policy's log, and that a log key and a quorum signed it.
  * @type {(policy: Policy, head: Head) => Promise<Checkpoint>} */
 async function checkHead(policy, { origin, size, root, head, signatures }) {
@@ -442,9 +445,12 @@ async function checkHead(policy, { origin, size, root, head, signatures }) {
     const signer = policy.keys.get(`${name} ${id}`);
     return signer ? [{ signer, bytes }] : [];
   });
-  const results = await Promise.all(lines.map((it) => signsHead(it.signer, head, it.bytes)));
-  const wrong = lines[results.indexOf(false)];
-  if (wrong) fail("signature-wrong", `the signature of ${wrong.signer.name} is invalid`);
+  for (let at = 0; at < lines.length; at += PARALLEL_SIGNATURES) {
+    const some = lines.slice(at, at + PARALLEL_SIGNATURES);
+    const results = await Promise.all(some.map((it) => signsHead(it.signer, head, it.bytes)));
+    const wrong = some[results.indexOf(false)];
+    if (wrong) fail("signature-wrong", `the signature of ${wrong.signer.name} is invalid`);
+  }
   const signed = new Set(lines.map(({ signer }) => signer));
   lines.some(({ signer }) => signer.kind === LOG) ||
     fail("log-signature-missing", "no log key of the policy signed the head");
@@ -650,6 +656,7 @@ let lastParsed;
 async function toPolicy(/** @type {PolicyInput} */ policy) {
   if (policy instanceof Policy) return policy;
   if (typeof policy === "string" || isBytes(policy)) {
+    if (policy.length > MAX.policy) return await parsePolicy(policy);
     // The copy keeps a caller who reuses the bytes from changing what is remembered.
     const file = typeof policy === "string" ? policy : Uint8Array.from(policy);
     const source = typeof file + frontOf(file, file.length);

@@ -16,7 +16,7 @@ use crate::{
     tls::Tls,
     well_known::{PLAIN_TEXT, PUBLIC_URLS},
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{
     HeaderValue, Method, Response, Version,
     header::{CONNECTION, CONTENT_LENGTH, EXPECT, ORIGIN},
@@ -203,7 +203,8 @@ impl Frontend {
             return Ok(Bytes::new());
         }
         body_permit.reserve(length, &self.limits)?;
-        let mut buffer = BodyBuffer::default();
+        // Keeping a frame instead of a copy would make the connection allocate a new buffer.
+        let mut buffer = Vec::with_capacity(length);
         let started = Instant::now();
         loop {
             let allowed = self.limits.body_deadline(buffer.len(), started.elapsed());
@@ -213,7 +214,7 @@ impl Frontend {
                 codes::BODY_TIMEOUT.refusal(detail)
             };
             let frame = timeout_at(started + allowed, body.frame()).await.map_err(timed_out)?;
-            let Some(frame) = frame else { return Ok(buffer.into_bytes()) };
+            let Some(frame) = frame else { return Ok(buffer.into()) };
             let frame = frame.map_err(|_| {
                 codes::BODY_MALFORMED.refusal("the body ended early or is malformed")
             })?;
@@ -223,7 +224,7 @@ impl Frontend {
                 return Err(too_large());
             }
             body_permit.reserve(bytes, &self.limits)?;
-            buffer.push(data, length);
+            buffer.extend_from_slice(&data);
         }
     }
 }
@@ -274,33 +275,4 @@ async fn discard_body(body: &mut Incoming) -> bool {
         true
     };
     tokio::time::timeout(DISCARD_TIMEOUT, discarding).await.unwrap_or(false)
-}
-
-/// Collects a body. It copies the bytes only if they arrive in several frames.
-#[derive(Default)]
-struct BodyBuffer {
-    first: Bytes,
-    joined: BytesMut,
-}
-
-impl BodyBuffer {
-    fn len(&self) -> usize {
-        self.first.len() + self.joined.len()
-    }
-
-    fn push(&mut self, data: Bytes, expected: usize) {
-        if self.len() == 0 {
-            self.first = data;
-            return;
-        }
-        if self.joined.is_empty() {
-            self.joined.reserve(expected.max(self.first.len() + data.len()));
-            self.joined.extend_from_slice(&std::mem::take(&mut self.first));
-        }
-        self.joined.extend_from_slice(&data);
-    }
-
-    fn into_bytes(self) -> Bytes {
-        if self.joined.is_empty() { self.first } else { self.joined.freeze() }
-    }
 }

@@ -198,7 +198,7 @@ impl Errand {
         let Self { request, read, hops, limit } = self;
         let group = match other {
             Some(group) => group,
-            None => match order(backend.clone(), limit, request.clone(), read).await {
+            None => match order(backend.clone(), limit, &request, read).await {
                 // This group has split, and the other half may get the request.
                 Err(refusal) if refusal.code == codes::GROUP_WRONG.name => {
                     backend.route(&request)?.ok_or(refusal)?
@@ -264,11 +264,11 @@ async fn ready(backend: &impl Backend) -> Result<ResourceBody, Refusal> {
 async fn order<B: Backend>(
     backend: B,
     limit: Duration,
-    request: Request,
+    request: &Request,
     read: Option<ReadKind>,
 ) -> Result<TimedResponse, Refusal> {
     if let Some(kind) = read
-        && let Ok(Some(proven)) = timeout(limit, backend.read(&request, kind)).await
+        && let Ok(Some(proven)) = timeout(limit, backend.read(request, kind)).await
     {
         return Ok(TimedResponse { proven, timing: Timing::default() });
     }
@@ -283,17 +283,17 @@ async fn order<B: Backend>(
 /// A full slot has spent a request's key or signature. Any other request only needs a new salt.
 async fn submit_until_executed(
     backend: &impl Backend,
-    mut request: Request,
+    request: &Request,
 ) -> Result<TimedResponse, Refusal> {
     let is_spent = request.signature.is_some() || request.field(idempotency::HEADER).is_some();
-    for _ in 0..if is_spent { 0 } else { RESUBMISSIONS_MAX } {
-        let response = backend.submit(request.clone()).await?;
-        if !backend.was_withheld(&response.proven) {
+    let (mut salt, mut left) = (request.salt, if is_spent { 0 } else { RESUBMISSIONS_MAX });
+    loop {
+        let response = backend.submit(Request { salt, ..request.clone() }).await?;
+        if left == 0 || !backend.was_withheld(&response.proven) {
             return Ok(response);
         }
-        request.salt = random_salt()?;
+        (salt, left) = (random_salt()?, left - 1);
     }
-    backend.submit(request).await
 }
 
 /// Returns the kind of read without ordering that a request asks for, if any.

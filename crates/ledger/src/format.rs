@@ -202,11 +202,24 @@ fn frame_crc(position: u64, context: &[u8], payload: &[u8]) -> u32 {
 /// Appends a frame to a buffer.
 pub(crate) fn push_frame(out: &mut Vec<u8>, position: u64, context: &[u8], payload: &[u8]) {
     out.reserve(FRAME_BYTES + payload.len());
+    write_frame(out, position, context, |out| out.extend_from_slice(payload));
+}
+
+/// Like [`push_frame`], for a payload that is encoded in place.
+pub(crate) fn write_frame(
+    out: &mut Vec<u8>,
+    position: u64,
+    context: &[u8],
+    push_payload: impl FnOnce(&mut Vec<u8>),
+) {
+    let start = out.len();
+    out.extend_from_slice(&[0; FRAME_BYTES]);
+    push_payload(out);
+    let (header, payload) = out[start..].split_at_mut(FRAME_BYTES);
     // Callers bound payloads far below 4 GiB.
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-    out.extend_from_slice(&length.to_le_bytes());
-    out.extend_from_slice(&frame_crc(position, context, payload).to_le_bytes());
-    out.extend_from_slice(payload);
+    header[..4].copy_from_slice(&length.to_le_bytes());
+    header[4..].copy_from_slice(&frame_crc(position, context, payload).to_le_bytes());
 }
 
 /// Returns the payload if `frame` is exactly one frame with a correct length and checksum.

@@ -53,7 +53,7 @@ pub use reader::{LogItems, LogReader};
 
 use crate::{
     disk::{Disk, DiskError, replace_atomically, truncate_file},
-    format::{FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame},
+    format::{FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame},
     tile::TILE_LEVELS,
 };
 use bodies::{KnownBodies, NextFrame};
@@ -269,8 +269,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn write_items(&mut self, items: &[LogItem]) -> Result<(), LogError> {
-        let mut pending = PendingWrites::with_capacity(items.len());
-        let mut exchange = Vec::with_capacity(1024);
+        let mut pending = PendingWrites::with_room_for(items);
         let pruned_below = self.shared.pruned().below;
         for item in items {
             let next = NextFrame {
@@ -280,14 +279,17 @@ impl<D: Disk> Log<D> {
                 pending: &pending.exchanges,
                 pruned_below,
             };
-            exchange.clear();
-            self.bodies.encode(item, &next, &mut exchange);
             let entry = item.entry.as_bytes();
-            match (entry.len(), exchange.len()) {
-                (1..=ENTRY_BYTES_MAX, 0..=EXCHANGE_BYTES_MAX) => {}
-                (0..=ENTRY_BYTES_MAX, bytes) | (bytes, _) => return Err(LogError::Item { bytes }),
+            if !(1..=ENTRY_BYTES_MAX).contains(&entry.len()) {
+                return Err(LogError::Item { bytes: entry.len() });
             }
-            self.tip.push(entry, &exchange, &mut pending);
+            let stored = self.bodies.find_or_note(item, &next);
+            let start = pending.exchanges.len() + FRAME_BYTES;
+            self.tip.push(entry, |out| bodies::encode(item, stored, out), &mut pending);
+            let bytes = pending.exchanges.len() - start;
+            if bytes > EXCHANGE_BYTES_MAX {
+                return Err(LogError::Item { bytes });
+            }
         }
         self.needs_trim = true;
         pending.write(&self.shared.disk)?;

@@ -91,16 +91,7 @@ impl Coverage {
     /// Returns the value of `Quorate-Covers`, or `None` if both lists are empty.
     #[must_use]
     pub fn header_value(&self) -> Option<String> {
-        let mut out = String::new();
-        let request = self.request.iter().map(|name| (name, ";req"));
-        for (name, suffix) in request.chain(self.response.iter().map(|name| (name, ""))) {
-            if !out.is_empty() {
-                out.push_str(", ");
-            }
-            out.push_str(name);
-            out.push_str(suffix);
-        }
-        (!out.is_empty()).then_some(out)
+        covers_value(&self.request, self.response.iter())
     }
 
     /// Returns all covered request headers, in the order of the exchange.
@@ -112,6 +103,23 @@ impl Coverage {
     pub fn response_fields(&self) -> impl Iterator<Item = &str> {
         RESPONSE_FIELDS.iter().copied().chain(self.response.iter().map(String::as_str))
     }
+}
+
+/// Returns the value of `Quorate-Covers` for these headers, or `None` if there are none.
+pub(crate) fn covers_value<'a>(
+    request: &'a [String],
+    response: impl Iterator<Item = &'a String>,
+) -> Option<String> {
+    let mut out = String::new();
+    let request = request.iter().map(|name| (name, ";req"));
+    for (name, suffix) in request.chain(response.map(|name| (name, ""))) {
+        if !out.is_empty() {
+            out.push_str(", ");
+        }
+        out.push_str(name);
+        out.push_str(suffix);
+    }
+    (!out.is_empty()).then_some(out)
 }
 
 fn check_names(names: &[String], always_covered: &[&str]) -> Result<(), CoverageError> {

@@ -57,6 +57,27 @@ pub fn content_digest(body: &[u8]) -> String {
     digest_value(&sha256(body))
 }
 
+/// The SHA-256 of an exchange's two bodies. Keeping them saves hashing a large body again.
+#[derive(Clone, Copy, Debug)]
+pub struct BodyDigests {
+    /// The digest of the request's body.
+    pub request: Digest,
+    /// The digest of the [`response_content`].
+    pub response: Digest,
+}
+
+impl BodyDigests {
+    /// Suffices to learn whether an exchange is valid, because all digests have the same length.
+    pub const UNHASHED: Self = Self { request: Digest::ZERO, response: Digest::ZERO };
+
+    /// Hashes both bodies.
+    #[must_use]
+    pub fn of(request: &Request, response: &Response) -> Self {
+        let response = sha256(response_content(&request.method, response));
+        Self { request: sha256(&request.body), response }
+    }
+}
+
 /// Returns SHA-256(salt || exchange), which represents the exchange in its public log entry.
 #[must_use]
 pub fn exchange_digest(salt: &Salt, base: &str) -> Digest {
@@ -121,6 +142,17 @@ pub fn exchange_base(
     response: &Response,
     coverage: &Coverage,
 ) -> Result<String, ExchangeError> {
+    hashed_base(authority, request, response, coverage, BodyDigests::of(request, response))
+}
+
+/// Like [`exchange_base`], for bodies that are hashed already.
+pub(crate) fn hashed_base(
+    authority: &str,
+    request: &Request,
+    response: &Response,
+    coverage: &Coverage,
+    bodies: BodyDigests,
+) -> Result<String, ExchangeError> {
     if !(200..=599).contains(&response.status) {
         return Err(ExchangeError::Status(response.status));
     }
@@ -129,7 +161,9 @@ pub fn exchange_base(
     }
     let mut base = BaseBuilder::with_capacity(capacity(authority, request, response));
     base.push_request(authority, request, coverage)?;
-    base.push_response(request, response, coverage)?;
+    base.push_digest_line(";req", &bodies.request);
+    base.push_response(response, coverage)?;
+    base.push_digest_line("", &bodies.response);
     let text = base.finish();
     if text.len() > EXCHANGE_BYTES_MOST {
         return Err(ExchangeError::TooLong(text.len()));
@@ -177,9 +211,9 @@ impl BaseBuilder {
         self.lines.push('\n');
     }
 
-    fn push_digest_line(&mut self, parameters: &str, body: &[u8]) {
+    fn push_digest_line(&mut self, parameters: &str, body: &Digest) {
         self.start_line("content-digest", parameters);
-        push_digest(&mut self.lines, &sha256(body));
+        push_digest(&mut self.lines, body);
         self.lines.push('\n');
     }
 
@@ -198,13 +232,11 @@ impl BaseBuilder {
                 self.push_line(name, ";req", value);
             }
         }
-        self.push_digest_line(";req", &request.body);
         Ok(())
     }
 
     fn push_response(
         &mut self,
-        request: &Request,
         response: &Response,
         coverage: &Coverage,
     ) -> Result<(), ExchangeError> {
@@ -218,7 +250,6 @@ impl BaseBuilder {
                 self.push_line(name, "", value);
             }
         }
-        self.push_digest_line("", response_content(&request.method, response));
         Ok(())
     }
 

@@ -33,11 +33,15 @@ pub fn client_of(request: &Request) -> Client {
 /// omits the salt and the signature, because each retry gets new ones.
 #[must_use]
 pub fn fingerprint(request: &Request) -> Digest {
-    fingerprint_with(request, |_| true)
+    fingerprint_with(request, &sha256(&request.body), |_| true)
 }
 
-/// Like [`fingerprint`], but hashes only the headers that `is_included` accepts.
-pub(crate) fn fingerprint_with(request: &Request, is_included: impl Fn(&str) -> bool) -> Digest {
+/// Like [`fingerprint`], with the body's digest, and only the headers that `is_included` accepts.
+pub(crate) fn fingerprint_with(
+    request: &Request,
+    body: &Digest,
+    is_included: impl Fn(&str) -> bool,
+) -> Digest {
     let mut hash = Sha256::default();
     hash.update(b"quorate-fingerprint/1");
     let mut add_part = |bytes: &[u8]| {
@@ -48,7 +52,7 @@ pub(crate) fn fingerprint_with(request: &Request, is_included: impl Fn(&str) -> 
     add_part(request.method.as_bytes());
     add_part(request.path.as_bytes());
     add_part(request.query.as_bytes());
-    add_part(&sha256(&request.body).0);
+    add_part(&body.0);
     for (name, value) in request.fields.iter().filter(|(name, _)| is_included(name)) {
         add_part(name.as_bytes());
         match name.as_str() {

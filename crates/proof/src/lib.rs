@@ -96,7 +96,8 @@ pub use epochs::{
     Successor, verify_saved,
 };
 pub use exchange::{
-    ExchangeError, content_digest, exchange_base, exchange_digest, response_content, with_defaults,
+    BodyDigests, ExchangeError, content_digest, exchange_base, exchange_digest, response_content,
+    with_defaults,
 };
 pub use hardening::Hardening;
 pub use head::head_text;

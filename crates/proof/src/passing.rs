@@ -15,14 +15,16 @@
 
 use crate::{
     chain_rules::ChainRules,
-    coverage::{Coverage, RESPONSE_FIELDS},
-    exchange::{ExchangeError, exchange_base, has_body, normalised, with_defaults},
+    coverage::{Coverage, RESPONSE_FIELDS, covers_value},
+    delivery::CACHING_OF_OTHERS,
+    exchange::{BodyDigests, ExchangeError, has_body, hashed_base, normalised, with_defaults},
     idempotency::has_bare_key,
     identity::fingerprint_with,
     public_url::{FORWARDED, PublicUrl},
     request_check::{RequestFault, check_request_under},
     request_rules::RequestRules,
     text::{is_covered_value, is_lower_token, push_byte_sequence, trimmed},
+    tree::sha256,
 };
 use quorate_types::{Digest, Request, Response, Salt, Sha256};
 use std::collections::BTreeMap;
@@ -34,6 +36,8 @@ pub const BOUND: &str = "bound-request-fields";
 /// The response header that names the entry of the first response, when a retry gets that response
 /// again in a new entry.
 pub const FIRST_ANSWER: &str = "first-answer";
+
+const COVERS: &str = "quorate-covers";
 
 /// The covered request headers that authenticate a client. Their values may change between retries.
 pub const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
@@ -112,33 +116,36 @@ impl FieldRules<'_> {
     }
 
     fn response_v2(self, request: &Request, response: Response) -> Response {
-        let Response { status, fields: given, mut body } = response;
-        let mut standard: Vec<(String, String)> = Vec::with_capacity(given.len() + 2);
-        let mut extra: BTreeMap<String, String> = BTreeMap::new();
+        let Response { status, fields: given, body } = response;
+        let mut fields: Vec<(String, String)> = Vec::with_capacity(given.len() + 4);
         let is_head = request.method == "HEAD" && has_body("", status);
+        let is_standard = |name: &str| RESPONSE_FIELDS.contains(&name);
         for (name, value) in given.into_iter().map(normalised) {
-            if RESPONSE_FIELDS.contains(&name.as_str()) {
-                let first = standard.iter_mut().find(|(known, _)| *known == name);
-                match first {
-                    Some((_, first)) if name == "cache-control" => push_joined(first, &value),
-                    _ => standard.push((name, value)),
-                }
-            } else if self.response_header_passes(&name, is_head) && is_covered_value(&value) {
-                push_joined(extra.entry(name).or_default(), &value);
+            let passes = match is_standard(&name) {
+                true => name != COVERS,
+                false => self.response_header_passes(&name, is_head) && is_covered_value(&value),
+            };
+            let is_list = name == "cache-control" || !is_standard(&name);
+            match fields.iter_mut().find(|(known, _)| *known == name) {
+                _ if !passes => {}
+                Some((_, first)) if is_list => push_joined(first, &value),
+                _ => fields.push((name, value)),
             }
         }
-        if is_head && !body.is_empty() {
+        let mut response = Response { status, fields, body: Vec::new().into() };
+        if is_head && !body.is_empty() && response.field("content-length").is_none() {
             // Report the length of the body that a GET would have received.
-            extra.entry("content-length".to_owned()).or_insert_with(|| body.len().to_string());
+            response = response.with_field("content-length", body.len().to_string());
         }
-        if request.method == "HEAD" {
-            body.clear();
+        if has_body(&request.method, status) {
+            response.body = body;
         }
-        extra.extend(self.binding_value(request).map(|bound| (BOUND.to_owned(), bound)));
-        let request = self.coverage.request.clone();
-        let coverage = Coverage { request, response: extra.keys().cloned().collect() };
-        standard.extend(extra);
-        with_defaults(Response { status, fields: standard, body }, &coverage)
+        if response.field("cache-control").is_none() {
+            response = response.with_field("cache-control", CACHING_OF_OTHERS);
+        }
+        response.fields.extend(self.binding_value(request).map(|bound| (BOUND.to_owned(), bound)));
+        order_and_announce(&mut response.fields, &self.coverage.request);
+        response
     }
 
     fn response_header_passes(self, name: &str, is_head: bool) -> bool {
@@ -155,47 +162,56 @@ impl FieldRules<'_> {
     /// Builds the signature base of a request and a response from [`Self::response`].
     ///
     /// # Errors
-    /// As for [`exchange_base`].
+    /// As for [`crate::exchange_base`].
     pub fn base(
         self,
         authority: &str,
         request: &Request,
         response: &Response,
     ) -> Result<String, ExchangeError> {
-        match (self.chain, response.field("quorate-covers")) {
-            (ChainRules::V1, _) => exchange_base(authority, request, response, self.coverage),
-            (ChainRules::V2, announced) => {
-                let coverage = announced.map(Coverage::parse).transpose();
-                let coverage = coverage.map_err(|_| ExchangeError::Announcement)?;
-                exchange_base(authority, request, response, &coverage.unwrap_or_default())
-            }
+        self.hashed_base(authority, request, response, BodyDigests::of(request, response))
+    }
+
+    /// Like [`Self::base`], for bodies that are hashed already.
+    pub fn hashed_base(
+        self,
+        authority: &str,
+        request: &Request,
+        response: &Response,
+        bodies: BodyDigests,
+    ) -> Result<String, ExchangeError> {
+        let base = |coverage| hashed_base(authority, request, response, coverage, bodies);
+        if self.chain == ChainRules::V1 {
+            return base(self.coverage);
         }
+        let announced = response.field(COVERS).map(Coverage::parse).transpose();
+        base(&announced.map_err(|_| ExchangeError::Announcement)?.unwrap_or_default())
     }
 
     /// Hashes the parts of a request that a retry must repeat. Version 2 omits extra headers, which
     /// browsers change between attempts, and credentials, which clients refresh.
     #[must_use]
     pub fn fingerprint(self, request: &Request) -> Digest {
-        let is_included = |name: &str| {
-            self.chain == ChainRules::V1 || self.is_covered(name) && !CREDENTIALS.contains(&name)
-        };
-        fingerprint_with(request, is_included)
+        self.fingerprints(request, &sha256(&request.body))[0]
     }
 
     /// Like [`Self::fingerprint`], but includes the credentials. If it equals that of the first
     /// attempt, the first response's proof also covers this request.
     #[must_use]
     pub fn whole_fingerprint(self, request: &Request) -> Digest {
-        fingerprint_with(request, |name| self.chain == ChainRules::V1 || self.is_covered(name))
+        self.fingerprints(request, &sha256(&request.body))[1]
     }
 
-    /// Returns [`Self::fingerprint`] and [`Self::whole_fingerprint`]. They are equal without
-    /// credentials, so the body is then hashed only once.
+    /// Returns [`Self::fingerprint`] and [`Self::whole_fingerprint`], given the body's digest.
     #[must_use]
-    pub fn fingerprints(self, request: &Request) -> [Digest; 2] {
-        let fingerprint = self.fingerprint(request);
-        let has_credentials = request.fields.iter().any(|it| CREDENTIALS.contains(&it.0.as_str()));
-        [fingerprint, if has_credentials { self.whole_fingerprint(request) } else { fingerprint }]
+    pub fn fingerprints(self, request: &Request, body: &Digest) -> [Digest; 2] {
+        let is_v1 = self.chain == ChainRules::V1;
+        let whole = fingerprint_with(request, body, |name| is_v1 || self.is_covered(name));
+        if is_v1 || CREDENTIALS.iter().all(|name| request.field(name).is_none()) {
+            return [whole; 2];
+        }
+        let is_included = |name: &str| self.is_covered(name) && !CREDENTIALS.contains(&name);
+        [fingerprint_with(request, body, is_included), whole]
     }
 
     /// Returns the value of [`BOUND`], or `None` if the request has no extra headers.
@@ -211,6 +227,20 @@ impl FieldRules<'_> {
             push_byte_sequence(&mut out, &header_digest(&request.salt, name, value));
         }
         (!out.is_empty()).then_some(out)
+    }
+}
+
+/// Puts the standard headers first, in the order of the exchange, and the extra ones after them, by
+/// name. It adds `Quorate-Covers`, which names those and the covered `request` headers.
+fn order_and_announce(fields: &mut Vec<(String, String)>, request: &[String]) {
+    let extra_rank = RESPONSE_FIELDS.len();
+    let rank = |name: &str| RESPONSE_FIELDS.iter().position(|it| *it == name).unwrap_or(extra_rank);
+    fields.sort_by(|(one, _), (other, _)| (rank(one), one).cmp(&(rank(other), other)));
+    let first_extra = fields.partition_point(|(name, _)| rank(name) < extra_rank);
+    let extra = fields[first_extra..].iter().map(|(name, _)| name);
+    if let Some(value) = covers_value(request, extra) {
+        // It is the last of the standard headers.
+        fields.insert(first_extra, (COVERS.to_owned(), value));
     }
 }
 

@@ -44,7 +44,7 @@ impl PublicUrl {
     /// Returns the value of the [`FORWARDED`] header.
     #[must_use]
     pub fn forwarded(&self) -> String {
-        format!("host=\"{}\";proto={}", self.authority, self.scheme())
+        ["host=\"", &self.authority, "\";proto=", self.scheme()].concat()
     }
 
     /// Parses a [`FORWARDED`] value. It accepts only the form that [`Self::forwarded`] writes.

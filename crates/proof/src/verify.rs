@@ -7,7 +7,7 @@ use crate::{
     cosignature::cosignature_message,
     coverage::{Coverage, CoverageError},
     entry::{Entry, EntryError, EntryKind},
-    exchange::{ExchangeError, content_digest, exchange_base, exchange_digest, has_body},
+    exchange::{BodyDigests, ExchangeError, exchange_digest, has_body, hashed_base},
     head::head_text,
     idempotency::key_text,
     passing::{self, Bindings, FieldRules},
@@ -16,7 +16,10 @@ use crate::{
     request_check::{RequestFault, check_target},
     request_rules::{RequestRules, SIGNER},
     strict::SignatureCheck,
-    text::{base64_array, byte_sequence, byte_sequence_text, number, parse_digest, trimmed},
+    text::{
+        base64_array, byte_sequence, byte_sequence_text, digest_value, number, parse_digest,
+        trimmed,
+    },
     tlog_proof::{TlogProof, TlogProofError},
     tree::{root_from_path, sha256},
 };
@@ -265,6 +268,7 @@ pub(crate) struct CoveredExchange {
     coverage: Coverage,
     request: Request,
     response: Response,
+    bodies: BodyDigests,
 }
 
 impl CoveredExchange {
@@ -274,13 +278,15 @@ impl CoveredExchange {
     ) -> Result<Self, VerifyError> {
         let coverage = single_header(&received.fields, "quorate-covers")?;
         let coverage = coverage.map(Coverage::parse).transpose()?.unwrap_or_default();
-        let request = covered_request(sent, &coverage)?;
-        let response = covered_response(&sent.method, received, &coverage)?;
-        Ok(Self { coverage, request, response })
+        let bodies = BodyDigests { request: sha256(&sent.body), response: sha256(&received.body) };
+        let request = covered_request(sent, &bodies.request, &coverage)?;
+        let response = covered_response(&sent.method, received, &bodies.response, &coverage)?;
+        Ok(Self { coverage, request, response, bodies })
     }
 
     pub(crate) fn base(&self, policy: &Policy) -> Result<String, VerifyError> {
-        Ok(exchange_base(&policy.origin().name, &self.request, &self.response, &self.coverage)?)
+        let Self { coverage, request, response, bodies } = self;
+        Ok(hashed_base(&policy.origin().name, request, response, coverage, *bodies)?)
     }
 
     pub(crate) fn into_response(self) -> Response {
@@ -482,7 +488,11 @@ pub fn engine_digest(policy: &Digest, state: &str) -> Digest {
 }
 
 /// Checks a sent request, and reduces it to the parts that the exchange covers.
-fn covered_request(sent: &SentRequest, coverage: &Coverage) -> Result<Request, VerifyError> {
+fn covered_request(
+    sent: &SentRequest,
+    body: &Digest,
+    coverage: &Coverage,
+) -> Result<Request, VerifyError> {
     check_target(&sent.method, &sent.path, &sent.query).map_err(VerifyError::Target)?;
     if single_header(&sent.fields, "content-encoding")?.is_some() {
         return Err(VerifyError::Coded);
@@ -490,7 +500,7 @@ fn covered_request(sent: &SentRequest, coverage: &Coverage) -> Result<Request, V
     if single_header(&sent.fields, "content-range")?.is_some() {
         return Err(VerifyError::Partial);
     }
-    check_request_digest(sent)?;
+    check_request_digest(sent, body)?;
     let mut fields = Vec::new();
     for name in coverage.request_fields() {
         let value = single_header(&sent.fields, name)?;
@@ -508,14 +518,14 @@ fn covered_request(sent: &SentRequest, coverage: &Coverage) -> Result<Request, V
 }
 
 /// Checks the `sha-256` in a request's `Content-Digest`. Other algorithms are ignored (RFC 9530).
-fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
+fn check_request_digest(sent: &SentRequest, body: &Digest) -> Result<(), VerifyError> {
     let mut lines = header_values(&sent.fields, "content-digest").peekable();
     if lines.peek().is_none() {
         return Ok(());
     }
     let members = lines.flat_map(|value| value.split(',')).map(trimmed);
     let mut stated = members.filter(|member| member.starts_with("sha-256=")).peekable();
-    let digest = content_digest(&sent.body);
+    let digest = digest_value(body);
     let is_valid = stated.peek().is_some() && stated.all(|member| member == digest);
     if is_valid { Ok(()) } else { Err(VerifyError::RequestDigest) }
 }
@@ -524,6 +534,7 @@ fn check_request_digest(sent: &SentRequest) -> Result<(), VerifyError> {
 fn covered_response(
     method: &str,
     received: &ReceivedResponse,
+    body: &Digest,
     coverage: &Coverage,
 ) -> Result<Response, VerifyError> {
     if single_header(&received.fields, "content-encoding")?.is_some() {
@@ -536,7 +547,7 @@ fn covered_response(
     if !has_body(method, received.status) && !received.body.is_empty() {
         return Err(VerifyError::Content);
     }
-    if required_header(&received.fields, "content-digest")? != content_digest(&received.body) {
+    if required_header(&received.fields, "content-digest")? != digest_value(body) {
         return Err(VerifyError::ResponseDigest);
     }
     let mut fields = Vec::new();

@@ -11,6 +11,8 @@ macro_rules! byte_array {
         )]
         pub struct $name(pub [u8; $size]);
 
+        const _: () = assert!($size % size_of::<u128>() == 0, "it is displayed in such parts");
+
         impl $name {
             /// The size in bytes.
             pub const SIZE: usize = $size;
@@ -24,7 +26,8 @@ macro_rules! byte_array {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                let mut parts = self.0.as_chunks().0.iter().copied().map(u128::from_be_bytes);
+                parts.try_for_each(|part| write!(f, "{part:032x}"))
             }
         }
 
@@ -53,4 +56,15 @@ byte_array!(
 impl Digest {
     /// All zero bytes: a placeholder that is never the digest of a value.
     pub const ZERO: Self = Self([0; 32]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Digest;
+
+    #[test]
+    fn a_digest_is_displayed_with_two_digits_for_each_byte() {
+        let digest = Digest(std::array::from_fn(|at| u8::try_from(at % 16).unwrap()));
+        assert_eq!(digest.to_string(), "000102030405060708090a0b0c0d0e0f".repeat(2));
+    }
 }

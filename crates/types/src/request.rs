@@ -20,6 +20,7 @@ pub struct Request {
     /// values. `content-digest` is omitted, because it follows from the body.
     pub fields: Vec<(String, String)>,
     /// The complete body.
+    #[borsh(deserialize_with = "crate::wire::read_body")]
     pub body: Bytes,
     /// Sixteen random bytes from the admitting gateway.
     pub salt: Salt,

@@ -11,6 +11,7 @@ pub struct Response {
     /// The headers, with lower-case names and trimmed ASCII values. `set-cookie` may be repeated.
     pub fields: Vec<(String, String)>,
     /// The body.
+    #[borsh(deserialize_with = "crate::wire::read_body")]
     pub body: Bytes,
 }
 

@@ -5,7 +5,11 @@
 //! decodes to a different message.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::fmt;
+use bytes::Bytes;
+use std::{
+    fmt,
+    io::{self, Read},
+};
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -32,14 +36,25 @@ impl fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-const INITIAL_CAPACITY_BYTES: usize = 256;
+/// A body's length is untrusted, so a longer body gets more memory only as its bytes arrive.
+const RESERVED_BYTES_MAX: usize = 33 << 20;
+
+/// Decodes a body as Borsh does, but copies it only once.
+pub(crate) fn read_body(reader: &mut impl Read) -> io::Result<Bytes> {
+    let length = u32::deserialize_reader(reader)?;
+    let mut body = Vec::with_capacity(RESERVED_BYTES_MAX.min(length as usize));
+    if reader.take(length.into()).read_to_end(&mut body)? < length as usize {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "Unexpected length of input"));
+    }
+    Ok(body.into())
+}
 
 /// A value with a frozen binary encoding.
 pub trait Wire: BorshSerialize + BorshDeserialize {
     /// Encodes the value.
     fn to_wire(&self) -> Vec<u8> {
-        // Most messages and records fit. Growing from zero would take about six allocations.
-        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY_BYTES);
+        // A buffer that grows would copy a large body again.
+        let mut bytes = Vec::with_capacity(borsh::object_length(self).unwrap_or(0));
         // Writing to a Vec fails only for a collection of 2^32 elements, which the limits rule out.
         // Every decoder would refuse the resulting bytes.
         let _ = self.serialize(&mut bytes);
@@ -64,7 +79,19 @@ impl<T: BorshSerialize + BorshDeserialize> Wire for T {}
 #[cfg(test)]
 mod tests {
     use super::Wire as _;
+    use crate::Response;
     use std::collections::BTreeMap;
+
+    #[test]
+    fn a_body_is_decoded_only_with_all_the_bytes_that_it_announces() {
+        for length in [0, 1, 70_000, super::RESERVED_BYTES_MAX + 1] {
+            let response = Response::new(200).with_body("text/plain", vec![7; length]);
+            let bytes = response.to_wire();
+            assert_eq!(Response::from_wire(&bytes, usize::MAX), Ok(response));
+            assert!(Response::from_wire(&bytes[..bytes.len() - 1], usize::MAX).is_err());
+        }
+        assert!(Response::from_wire(&[200, 0, 0, 0, 0, 0, 255, 255, 255, 255, 7], 100).is_err());
+    }
 
     #[test]
     fn a_map_is_decoded_only_with_sorted_unique_keys() {

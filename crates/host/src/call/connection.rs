@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use http::{Method, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
-    body::Incoming,
+    body::{Body as _, Incoming},
     client::conn::http1::{Builder, SendRequest},
 };
 use hyper_util::rt::TokioIo;
@@ -181,7 +181,8 @@ pub(crate) async fn read_body(
     mut incoming: Incoming,
     bytes_max: usize,
 ) -> Result<Option<Bytes>, NoAnswer> {
-    let mut body = BytesMut::new();
+    let announced = usize::try_from(incoming.size_hint().lower()).unwrap_or(usize::MAX);
+    let mut body = BytesMut::with_capacity(announced.min(bytes_max));
     while let Some(frame) = incoming.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
         if body.len() + data.len() > bytes_max {

@@ -34,6 +34,9 @@ use std::{
 
 const REFERENCE: u8 = 2;
 
+/// A body is compared in parts that fit the processor's cache.
+const COMPARED_BYTES: usize = 128 << 10;
+
 /// Stored logs rely on this distance, so it may never shrink.
 pub(super) const WINDOW: u64 = 16_384;
 
@@ -90,6 +93,18 @@ impl StoredBody {
     }
 }
 
+/// Appends the payload of an exchange's frame. That cannot fail; see `Wire::to_wire`.
+pub(super) fn encode(item: &LogItem, stored: Option<StoredBody>, out: &mut Vec<u8>) {
+    let _ = match stored.zip(item.exchange.as_ref()) {
+        Some((stored, Exchange { request, response })) => {
+            let response = Response { body: Vec::new().into(), ..response.clone() };
+            let rest = Some(Exchange { request: request.clone(), response });
+            (REFERENCE, stored, rest, item.opening).serialize(out)
+        }
+        None => (&item.exchange, item.opening).serialize(out),
+    };
+}
+
 /// Decodes the payload of an exchange's frame.
 pub(super) fn decode(
     disk: &impl Disk,
@@ -124,8 +139,12 @@ impl<D: Disk> NextFrame<'_, D> {
         match offset.checked_sub(self.offset - self.pending.len() as u64) {
             Some(start) => usize::try_from(start)
                 .is_ok_and(|start| self.pending.get(start..start + body.len()) == Some(body)),
-            None => read_exactly(self.disk, EXCHANGES, offset, body.len())
-                .is_ok_and(|stored| stored.is_some_and(|stored| stored == body)),
+            None => (offset..).step_by(COMPARED_BYTES).zip(body.chunks(COMPARED_BYTES)).all(
+                |(offset, part)| {
+                    read_exactly(self.disk, EXCHANGES, offset, part.len())
+                        .is_ok_and(|stored| stored.is_some_and(|stored| stored == part))
+                },
+            ),
         }
     }
 }
@@ -146,44 +165,30 @@ impl KnownBodies {
         *self = Self { repeats: self.repeats, ..Self::default() };
     }
 
-    /// Appends an item's payload to an empty buffer. That cannot fail; see `Wire::to_wire`.
-    pub(super) fn encode(
+    /// Returns where the log has the body of an item's response. Otherwise it notes that the next
+    /// frame will have it.
+    pub(super) fn find_or_note(
         &mut self,
         item: &LogItem,
         next: &NextFrame<'_, impl Disk>,
-        payload: &mut Vec<u8>,
-    ) {
-        match item.exchange.as_ref().zip(self.repeats) {
-            Some((exchange, repeats)) if exchange.response.body.len() >= repeats.bytes_min => {
-                self.expire(next.index.saturating_sub(repeats.window).max(next.pruned_below));
-                self.encode_large(exchange, next, payload);
-            }
-            _ => _ = item.exchange.serialize(payload),
+    ) -> Option<StoredBody> {
+        let repeats = self.repeats?;
+        let body = &item.exchange.as_ref()?.response.body;
+        if body.len() < repeats.bytes_min {
+            return None;
         }
-        let _ = item.opening.serialize(payload);
-    }
-
-    fn encode_large(
-        &mut self,
-        exchange: &Exchange,
-        next: &NextFrame<'_, impl Disk>,
-        payload: &mut Vec<u8>,
-    ) {
-        let body = &exchange.response.body;
+        self.expire(next.index.saturating_sub(repeats.window).max(next.pruned_below));
         let key = BodyKey::of(body);
         if let Some(&(_entry, offset)) = self.places.get(&key)
             && next.has(offset, body)
         {
-            let response = Response { body: Vec::new().into(), ..exchange.response.clone() };
-            let rest = Some(Exchange { request: exchange.request.clone(), response });
-            let _ = (REFERENCE, StoredBody { offset, key }, rest).serialize(payload);
-            return;
+            return Some(StoredBody { offset, key });
         }
-        let _ = Some(exchange).serialize(payload);
         // The body is the last part of an exchange.
-        let offset = next.offset + (FRAME_BYTES + payload.len() - body.len()) as u64;
-        self.places.insert(key, (next.index, offset));
+        let end = FRAME_BYTES + borsh::object_length(&item.exchange).ok()?;
+        self.places.insert(key, (next.index, next.offset + (end - body.len()) as u64));
         self.by_entry.push_back((next.index, key));
+        None
     }
 
     fn expire(&mut self, below: u64) {

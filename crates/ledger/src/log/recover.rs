@@ -193,7 +193,7 @@ fn scan<D: Disk>(
             {
                 break;
             }
-            tip.push(entry, exchange, &mut pending);
+            tip.push(entry, |out| out.extend_from_slice(exchange), &mut pending);
         }
         pending_count += 1;
         if pending_count == WRITE_BATCH_ENTRIES {

@@ -5,11 +5,11 @@ use super::{
 };
 use crate::{
     disk::{Disk, DiskError, truncate_file},
-    format::{HEADER_BYTES, push_frame},
+    format::{HEADER_BYTES, write_frame},
     tile::{TILE_LEVELS, TILE_WIDTH, hashes_in_level, subtree_root},
 };
 use quorate_proof::tree::{Frontier, leaf_hash};
-use quorate_types::Digest;
+use quorate_types::{Digest, LogItem};
 
 /// The end of the log: all the state that is needed to append the next entry.
 #[derive(Clone, Debug, Default)]
@@ -92,11 +92,16 @@ impl Tip {
         self.exchanges_end = saved.exchanges_end;
     }
 
-    /// Adds one item. `exchange` is the payload of its frame in the exchanges file.
-    pub(super) fn push(&mut self, entry: &[u8], exchange: &[u8], pending: &mut PendingWrites) {
+    /// Adds one item. `push_exchange` appends the payload of its frame in the exchanges file.
+    pub(super) fn push(
+        &mut self,
+        entry: &[u8],
+        push_exchange: impl FnOnce(&mut Vec<u8>),
+        pending: &mut PendingWrites,
+    ) {
         let index = self.frontier.size();
         let frame_start = pending.exchanges.len();
-        push_frame(&mut pending.exchanges, index, entry, exchange);
+        write_frame(&mut pending.exchanges, index, entry, push_exchange);
         self.exchanges_end += (pending.exchanges.len() - frame_start) as u64;
         self.push_entry(entry, pending);
     }
@@ -154,11 +159,14 @@ pub(super) fn truncate_derived<D: Disk>(disk: &D, size: u64) -> Result<(), DiskE
 }
 
 impl PendingWrites {
-    /// Reserves memory for `items` items of typical size.
-    pub(super) fn with_capacity(items: usize) -> Self {
+    /// Reserves memory for these items, if their other parts have a typical size.
+    pub(super) fn with_room_for(items: &[LogItem]) -> Self {
+        let exchanges = items.iter().flat_map(|item| &item.exchange);
+        let bytes: usize = exchanges.map(|it| it.request.bytes() + it.response.body.len()).sum();
+        let items = items.len();
         let mut pending = Self {
             entries: Vec::with_capacity(items * 256),
-            exchanges: Vec::with_capacity(items * 768),
+            exchanges: Vec::with_capacity(items * 1024 + bytes),
             entry_ends: Vec::with_capacity(items * END_BYTES as usize),
             exchange_ends: Vec::with_capacity(items * END_BYTES as usize),
             ..Self::default()

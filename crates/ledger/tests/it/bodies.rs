@@ -91,6 +91,21 @@ fn another_body_with_the_same_checksum_is_stored_whole() {
 }
 
 #[test]
+fn a_long_body_is_compared_up_to_its_end() {
+    let forge = |end: &[u8]| {
+        let text = [&vec![7; 300_000], end].concat();
+        [&text[..], &crc32fast::hash(&text).to_le_bytes()].concat()
+    };
+    let bodies = [forge(b"one's end"), forge(b"one's end"), forge(b"other end")];
+    let items = Vec::from_iter((0..).zip(&bodies).map(|(n, body)| download(n, body)));
+    let disk = MemoryDisk::new();
+    let mut log = open(&disk);
+    items.chunks(1).for_each(|item| log.append(item).unwrap());
+    assert_eq!([copies(&disk, b"one's end"), copies(&disk, b"other end")], [1, 1]);
+    assert_keeps(&log, &items);
+}
+
+#[test]
 fn pruning_keeps_only_the_body_of_its_first_entry_after_a_power_loss_at_any_step() {
     let items = [downloads(0..6, FILE), downloads(6..9, b"short")].concat();
     for stop in 0.. {

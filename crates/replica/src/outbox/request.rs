@@ -129,6 +129,11 @@ pub fn is_outbox_path(path: &str) -> bool {
     if seeded(Bug::OutboxGuardIsExact) {
         return path.starts_with(OUTBOX_PATH);
     }
+    // Every request passes here, and splitting a path allocates.
+    let has_word = path.as_bytes().windows(6).any(|it| it.eq_ignore_ascii_case(b"outbox"));
+    if !has_word && !path.contains('%') {
+        return false;
+    }
     let segments = possible_segments(path);
     let is_outbox = |segment: &String| segment.split('.').next() == Some("outbox");
     segments.windows(3).any(|it| it[..2] == [".well-known", "quorate"] && is_outbox(&it[2]))

@@ -10,7 +10,9 @@ use crate::{
     ticks,
 };
 use borsh::BorshSerialize as _;
-use quorate_proof::{ChainRules, delivery::SILENT_DETAIL, passing::FIRST_ANSWER, response_content};
+use quorate_proof::{
+    BodyDigests, ChainRules, delivery::SILENT_DETAIL, passing::FIRST_ANSWER, response_content,
+};
 use quorate_types::{Call, Digest, Exchange, Request, Response, Sha256};
 use std::sync::LazyLock;
 
@@ -49,10 +51,8 @@ pub fn admit(rules: &ExecutionRules, request: &Request, mut answer: Response) ->
     if answer.body.len() > rules.body_max {
         return TOO_LARGE.covered(rules, request);
     }
-    // The body's digest has a fixed length, so this check need not hash a long body.
-    let body = std::mem::take(&mut answer.body);
-    let base = rules.headers().base(&rules.authority, request, &answer);
-    answer.body = body;
+    let base =
+        rules.headers().hashed_base(&rules.authority, request, &answer, BodyDigests::UNHASHED);
     if base.is_err() || is_reserved(request, &answer) {
         return UNCOVERABLE.covered(rules, request);
     }

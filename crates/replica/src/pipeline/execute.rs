@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use quorate_proof::{
-    ChainRules, Entry, EntryKind, FieldRules, Hardening, RequestRules,
+    BodyDigests, ChainRules, Entry, EntryKind, FieldRules, Hardening, RequestRules,
     client_signature::expires_s,
     created_s, engine_digest, exchange_digest,
     passing::{CREDENTIALS, FIRST_ANSWER},
@@ -154,6 +154,14 @@ pub struct Executed {
     pub(crate) state: Digest,
     /// The engine's state, if it is known. The log holds only its hash.
     pub(crate) engine: Option<Arc<str>>,
+}
+
+/// The results of a slot's items, before the slot has ended.
+struct Applied {
+    time: UnixMillis,
+    results: Vec<RequestResult>,
+    expired: Vec<Asked>,
+    fresh: Vec<Fresh>,
 }
 
 /// A state to roll back to.
@@ -312,11 +320,18 @@ impl Execution {
     /// The calls that the next slot makes to the service instances.
     pub(crate) fn calls(&mut self, ordered: &Ordered) -> Vec<Call> {
         let before = self.savepoint();
-        let mut calls = Vec::new();
-        // No answer affects which requests are executed.
-        self.run(ordered, &mut Answers::Listed(&mut calls));
+        let (calls, _results) = self.list(ordered);
         self.roll_back(before);
         calls
+    }
+
+    /// Runs a slot without answers, which never affect which requests are executed. It hashes no
+    /// exchange and no root, so only further listing may follow, and then a rollback.
+    fn list(&mut self, ordered: &Ordered) -> (Vec<Call>, Vec<RequestResult>) {
+        let mut calls = Vec::new();
+        let mut applied = self.apply_items(ordered, &mut Answers::Listed(&mut calls));
+        self.end_slot(applied.time, &mut applied.fresh);
+        (calls, applied.results)
     }
 
     /// Of these slots, which begin with the next one: the first later slot that makes calls, with
@@ -328,9 +343,8 @@ impl Execution {
         let before = self.savepoint();
         let mut found = None;
         for ordered in slots {
-            let mut calls = Vec::new();
-            let executed = self.run(ordered, &mut Answers::Listed(&mut calls));
-            let mut requests = executed.results.iter().map(|result| &result.request);
+            let (calls, results) = self.list(ordered);
+            let mut requests = results.iter().map(|result| &result.request);
             if self.epoch.ending().is_some()
                 || requests.any(|request| deploy::is_deployment(self.rules.version, request))
             {
@@ -358,6 +372,15 @@ impl Execution {
     }
 
     fn run(&mut self, ordered: &Ordered, answers: &mut Answers<'_>) -> Executed {
+        let Applied { time, results, expired, fresh } = self.apply_items(ordered, answers);
+        // The next engine is new, so an end slot leaves it no state.
+        let engine =
+            if self.epoch.ending().is_some() { Arc::from("") } else { ordered.state().clone() };
+        self.record.engine = engine_digest(&self.epoch.policy, &engine);
+        Executed { expired, engine: Some(engine), ..self.finish(time, results, fresh) }
+    }
+
+    fn apply_items(&mut self, ordered: &Ordered, answers: &mut Answers<'_>) -> Applied {
         self.enter_epoch();
         let proposed = ordered.batch().map_or(UnixMillis(0), |batch| batch.time);
         let mut time = UnixMillis(proposed.0.max(self.record.time.0.saturating_add(1)));
@@ -367,11 +390,11 @@ impl Execution {
         let mut results = Vec::new();
         let mut expired = Vec::new();
         let mut fresh = Vec::new();
-        for item in ordered.batch().map_or(&[][..], |batch| &batch.items) {
+        for (item, body) in ordered.hashed_items() {
             match item {
                 Item::Request(asked) if self.is_expired(asked) => expired.push(asked.clone()),
                 Item::Request(asked) => {
-                    results.push(self.apply(&asked.request, time, answers, &mut fresh));
+                    results.push(self.apply(&asked.request, body, time, answers, &mut fresh));
                 }
                 // These items do not change the state.
                 Item::Outcome(_) | Item::Reference(_) | Item::Strike(..) => {}
@@ -380,11 +403,7 @@ impl Execution {
                 }
             }
         }
-        // The next engine is new, so an end slot leaves it no state.
-        let engine =
-            if self.epoch.ending().is_some() { Arc::from("") } else { ordered.state().clone() };
-        self.record.engine = engine_digest(&self.epoch.policy, &engine);
-        Executed { expired, engine: Some(engine), ..self.finish(time, results, fresh) }
+        Applied { time, results, expired, fresh }
     }
 
     /// Whether the replay table may have forgotten a request since its gateway took it. Execution
@@ -425,7 +444,8 @@ impl Execution {
 
     /// The records of the same request, under its key and under its salt.
     fn answers_to(&self, request: &Request) -> impl Iterator<Item = SeenRequest> {
-        let [fingerprint, full] = self.rules.headers().fingerprints(request);
+        let [fingerprint, full] =
+            self.rules.headers().fingerprints(request, &sha256(&request.body));
         let first = self.replay.lookup(&self.key_of(request, [fingerprint, full]));
         // Fingerprints omit the signer. So the refusal of an unsigned copy must not pass for the
         // answer to a signed request that would be executed.
@@ -456,7 +476,8 @@ impl Execution {
 
     /// Whether a record is that of the same request. Only a retry pays for the hashes.
     fn is_same(&self, seen: &SeenRequest, request: &Request) -> bool {
-        let [fingerprint, full] = self.rules.headers().fingerprints(request);
+        let [fingerprint, full] =
+            self.rules.headers().fingerprints(request, &sha256(&request.body));
         self.replay.matches(seen, &fingerprint, &full)[1]
     }
 
@@ -521,7 +542,8 @@ impl Execution {
                         false => Answers::Service,
                     };
                     let request = &exchange.request;
-                    results.push(self.apply(request, time, &mut answers, &mut fresh));
+                    let body = sha256(&request.body);
+                    results.push(self.apply(request, &body, time, &mut answers, &mut fresh));
                     let is_given = matches!(&answers, Answers::Given(left) if left.len() == 0);
                     if is_given && !may_be_given(exchange) {
                         return Err(fail(
@@ -586,22 +608,7 @@ impl Execution {
         results: Vec<RequestResult>,
         mut fresh: Vec<Fresh>,
     ) -> Executed {
-        if let Some(decision) = self.epoch.ending() {
-            self.add_entry(EntryKind::Policy(decision.approvals.next.digest()), &mut fresh);
-            if self.rules.has_instances {
-                deploy::drop_acceptances(&mut self.state);
-            }
-        }
-        if fresh.is_empty() {
-            self.add_entry(EntryKind::Mark, &mut fresh);
-        }
-        if self.rules.hardening >= Hardening::V2 {
-            let first = Index(self.record.next_index.0 - fresh.len() as u64);
-            self.replay.expire_answers(first, [self.record.time, time]);
-        }
-        self.record.slot = self.record.slot.next();
-        self.record.time = time;
-        self.replay.evict(self.record.next_index, time);
+        self.end_slot(time, &mut fresh);
         self.record.service = self.state.root();
         let table = self.replay.root();
         self.record.replay = self.signatures.seal(&table);
@@ -610,19 +617,41 @@ impl Execution {
         Executed { results, expired: Vec::new(), fresh, record, table, state, engine: None }
     }
 
-    /// Executes one request, or finds the entry that answered it before.
+    /// Adds a slot's last entry if it needs one, and forgets what is now too old.
+    fn end_slot(&mut self, time: UnixMillis, fresh: &mut Vec<Fresh>) {
+        if let Some(decision) = self.epoch.ending() {
+            self.add_entry(EntryKind::Policy(decision.approvals.next.digest()), fresh);
+            if self.rules.has_instances {
+                deploy::drop_acceptances(&mut self.state);
+            }
+        }
+        if fresh.is_empty() {
+            self.add_entry(EntryKind::Mark, fresh);
+        }
+        if self.rules.hardening >= Hardening::V2 {
+            let first = Index(self.record.next_index.0 - fresh.len() as u64);
+            self.replay.expire_answers(first, [self.record.time, time]);
+        }
+        self.record.slot = self.record.slot.next();
+        self.record.time = time;
+        self.replay.evict(self.record.next_index, time);
+    }
+
+    /// Executes one request, or finds the entry that answered it before. `body` is the digest of
+    /// the request's body.
     fn apply(
         &mut self,
         request: &Arc<Request>,
+        body: &Digest,
         time: UnixMillis,
         answers: &mut Answers<'_>,
         fresh: &mut Vec<Fresh>,
     ) -> RequestResult {
         // This ignores the replay table, or a primary could spend the salt and veto its removal.
         if self.epoch.decide(&self.rules, request, time) {
-            return self.record_decision(request, fresh);
+            return self.record_decision(request, body, fresh);
         }
-        let [fingerprint, full] = self.rules.headers().fingerprints(request);
+        let [fingerprint, full] = self.rules.headers().fingerprints(request, body);
         let mut key = self.key_of(request, [fingerprint, full]);
         let first = self.replay.lookup(&key);
         let [same, same_credentials] =
@@ -662,8 +691,12 @@ impl Execution {
         };
         let response = self.within_slot(request, response, fresh);
         let executed = !(is_salted || has_no_room);
-        let (exchange, digest) = self.exchange(request, response);
-        if executed && self.rules.has_instances {
+        let is_listing = matches!(answers, Answers::Listed(_));
+        let (exchange, digest) = match is_listing {
+            true => (Exchange { request: request.clone(), response }, Digest::ZERO),
+            false => self.exchange(request, body, response),
+        };
+        if executed && self.rules.has_instances && !is_listing {
             self.chain(index, &digest);
         }
         // The table never replaces a record. A request refused for lack of room may come again.
@@ -777,11 +810,20 @@ impl Execution {
     ///
     /// A response that no proof can cover (too long, not ASCII, an interim status) becomes the same
     /// 500 at all replicas. It never halts the chain.
-    fn exchange(&self, request: &Arc<Request>, response: Response) -> (Exchange, Digest) {
+    fn exchange(
+        &self,
+        request: &Arc<Request>,
+        body: &Digest,
+        response: Response,
+    ) -> (Exchange, Digest) {
         let fits = response.body.len() <= self.rules.body_max;
         let headers = self.rules.headers();
         let response = headers.response(request, response);
-        let base = |response: &Response| headers.base(&self.rules.authority, request, response);
+        let base = |response: &Response| {
+            let content = sha256(response_content(&request.method, response));
+            let bodies = BodyDigests { request: *body, response: content };
+            headers.hashed_base(&self.rules.authority, request, response, bodies)
+        };
         let (response, text) = match base(&response) {
             Ok(text) if fits => (response, text),
             _ => {

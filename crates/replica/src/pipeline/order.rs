@@ -1,16 +1,21 @@
 //! `Batch -> Ordered`: the engine, and the slots that it decides.
 
 use crate::epochs::names_policy;
+use quorate_proof::sha256;
 use quorate_protocol::{Input, Outbox, Protocol};
-use quorate_types::{Batch, Epoch, Item, Moment, Slot};
-use std::{sync::Arc, time::Duration};
+use quorate_types::{Batch, Digest, Epoch, Item, Moment, Slot};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 /// A decided slot. Only the engine's commits create one.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Ordered {
     slot: Slot,
     batch: Option<Arc<Batch>>,
     state: Arc<str>,
+    bodies: OnceLock<Vec<Digest>>,
 }
 
 impl Ordered {
@@ -21,7 +26,7 @@ impl Ordered {
 
     /// Creates a slot of an engine that has no replicated state of its own.
     pub(crate) fn new(slot: Slot, batch: Option<Arc<Batch>>) -> Self {
-        Self { slot, batch, state: Arc::from("") }
+        Self { slot, batch, state: Arc::from(""), bodies: OnceLock::new() }
     }
 
     /// Sets the engine's state after the slot.
@@ -43,7 +48,19 @@ impl Ordered {
 
     /// The batch, for modification.
     pub(crate) fn batch_mut(&mut self) -> Option<&mut Batch> {
+        self.bodies.take();
         self.batch.as_mut().map(Arc::make_mut)
+    }
+
+    /// The batch's items, each with the digest of its request's body. With service instances a slot
+    /// runs several times, but its bodies are hashed once.
+    pub(crate) fn hashed_items(&self) -> impl Iterator<Item = (&Item, &Digest)> {
+        let items = self.batch().map_or(&[][..], |batch| &batch.items);
+        let hash = |item: &Item| match item {
+            Item::Request(asked) => sha256(&asked.request.body),
+            _ => Digest::ZERO,
+        };
+        items.iter().zip(self.bodies.get_or_init(|| items.iter().map(hash).collect()))
     }
 
     /// The engine's state after the slot. It is empty if the engine has none.

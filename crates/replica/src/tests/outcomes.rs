@@ -318,6 +318,21 @@ fn a_slot_calls_the_instances_only_for_new_requests() {
 }
 
 #[test]
+fn calls_that_are_listed_ahead_equal_those_after_the_earlier_slot() {
+    let mut execution = with_instances();
+    let requests = Vec::from_iter((0..40).map(|n| put(n, "a", "1")));
+    let first = ordered(&execution, &requests[..36]);
+    // It repeats requests from both blocks of the replay table that the first slot begins.
+    let items = requests[30..].iter().map(|request| item(request.clone())).collect();
+    let batch = Batch { time: UnixMillis(GENESIS.0 + 20), items };
+    let second = Ordered::new(first.slot().next(), Some(Arc::new(batch)));
+    let (slot, ahead) = execution.calls_ahead([&first, &second].into_iter()).unwrap();
+    execution.execute_answered(&first, vec![Response::new(200); 36]);
+    assert_eq!((slot, ahead.len()), (second.slot(), 4));
+    assert_eq!(ahead, execution.calls(&second));
+}
+
+#[test]
 fn an_audit_refuses_an_answer_that_hides_a_new_request_from_its_instance() {
     use crate::pipeline::execute::{key_reused, replay_table_full, signature_outside_window};
     let begin = || {

@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_proof::{EntryKind, EpochProof, GroupId, state_digest};
 use quorate_types::{
-    Index, Request, Slot, StateRecord, UnixMillis,
+    Digest, Index, Request, Slot, StateRecord, UnixMillis,
     bug::{Bug, seeded},
 };
 use std::sync::Arc;
@@ -98,10 +98,11 @@ impl Execution {
     pub(super) fn record_decision(
         &mut self,
         request: &Arc<Request>,
+        body: &Digest,
         fresh: &mut Vec<Fresh>,
     ) -> RequestResult {
         let index = self.record.next_index;
-        let (exchange, digest) = self.exchange(request, approval::decided());
+        let (exchange, digest) = self.exchange(request, body, approval::decided());
         self.replay.set_decision(&request.body);
         fresh.push(Fresh { kind: EntryKind::Exchange(digest), exchange: Some(exchange) });
         self.record.next_index = index.next();

@@ -32,7 +32,8 @@ impl Execution {
                 return None;
             }
             bytes += response.body.len();
-            let (exchange, digest) = self.exchange(&call.request, response);
+            let body = quorate_proof::sha256(&call.request.body);
+            let (exchange, digest) = self.exchange(&call.request, &body, response);
             Some((exchange.response, digest))
         };
         calls.iter().map(read).collect()
