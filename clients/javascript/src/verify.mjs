@@ -1376,6 +1376,7 @@ async function isSigned(key, message, signature) {
   // The responses of one batch have the same signatures.
   const signed = latin1(signature) + latin1(message);
   const result = used.results.get(signed) ??
+    nodeCrypto?.verify(null, message, used.imported, signature) ??
     subtle().verify("Ed25519", used.imported, signature.slice(), message.slice());
   if (used.results.size >= RESULTS_MAX) used.results.clear();
   used.results.set(signed, result);
@@ -1522,7 +1523,7 @@ function utf8(/** @type {Uint8Array} */ bytes) {
   }
 }
 
-/** Node's own hash is many times as quick as its WebCrypto, which waits for another thread. */
+/** Node's own functions are quicker than its WebCrypto, which waits for another thread. */
 const nodeCrypto = Reflect.get(globalThis, "process")?.getBuiltinModule?.("node:crypto");
 
 async function sha256(/** @type {ArrayLike<number>[]} */ ...parts) {

@@ -570,23 +570,27 @@ test("groups nest, and the verdict counts the witnesses in them", async () => {
 
 // ---- What the verifier remembers
 
-test("a remembered signature counts only for its own head and key", async () => {
-  const policy = await parsePolicy(example().policy);
-  const { response } = example();
-  const header = /^quorate-proof: :(.*):\r$/im.exec(text(response))[1];
+/** Imports the verifier as a browser gets it, without Node's own functions. */
+async function importPortable(context) {
+  if (process.getBuiltinModule) context.mock.method(process, "getBuiltinModule", () => undefined);
+  return await import(new URL("verify.mjs?portable", import.meta.resolve("quorate-client")));
+}
+
+test("a remembered signature counts only for its own head and key", async (context) => {
+  const header = /^quorate-proof: :(.*):\r$/im.exec(text(example().response))[1];
   const note = Buffer.from(header, "base64").toString().split("\n\n").slice(1).join("\n\n");
-  const check = (checkpoint) => verifyCheckpoint({ policy, checkpoint }).catch((it) => it.code);
   const [origin, size, root, , ...lines] = note.split("\n");
-  const [first, second] = lines.slice(1).map((line) => line.split(" "));
-  const [id, other] = [first, second].map((line) => Buffer.from(line[2], "base64"));
+  const [first, second] = lines.slice(1).map((line) => line.split(" ")[2]);
+  const [id, other] = [first, second].map((it) => Buffer.from(it, "base64"));
   const borrowed = Buffer.concat([id.subarray(0, 4), other.subarray(4)]).toString("base64");
-  for (const forged of [
-    [origin, Number(size) + 1, root, "", ...lines].join("\n"),
-    note.replace(first[2], borrowed),
-  ]) {
-    assert.equal((await check(note)).signers, 3);
-    assert.equal(await check(forged), "signature-wrong");
-    assert.equal(await check(forged), "signature-wrong");
+  const forgeries =
+    [[origin, Number(size) + 1, root, "", ...lines].join("\n"), note.replace(first, borrowed)];
+  for (const verifyHead of [verifyCheckpoint, (await importPortable(context)).verifyCheckpoint]) {
+    const check = (checkpoint) => verifyHead({ policy: example().policy, checkpoint });
+    for (const forged of [...forgeries, ...forgeries]) {
+      assert.equal((await check(note)).signers, 3);
+      await assert.rejects(check(forged), { code: "signature-wrong" });
+    }
   }
 });
 
@@ -599,10 +603,8 @@ test("a policy whose bytes have changed in place is parsed again", async () => {
 
 // ---- Platforms
 
-test("without Node's own hash, the verdict is the same", async (context) => {
-  if (process.getBuiltinModule) context.mock.method(process, "getBuiltinModule", () => undefined);
-  const url = new URL("verify.mjs?portable", import.meta.resolve("quorate-client"));
-  const portable = await import(url);
+test("without Node's own functions, the verdict is the same", async (context) => {
+  const portable = await importPortable(context);
   assert.deepEqual(await portable.verify(example()), await verify(example()));
 });
 
