@@ -36,6 +36,9 @@ use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 const BODY_BYTES: RangeInclusive<usize> = 1024..=COMPRESSED_BYTES_MAX;
 
+/// The default level takes about 20 ms per megabyte, several times as long as the fastest.
+const THOROUGH_BYTES_MAX: usize = 256 << 10;
+
 /// A random length makes it slower to learn a secret from compressed lengths.
 const PADDING_BYTES_MAX: u32 = 100;
 
@@ -82,7 +85,7 @@ pub(crate) async fn compress(admission: &Admission, request: &HeaderMap, reply: 
     let digest = headers.get(CONTENT_DIGEST).filter(|_digest| is_file(headers));
     let compressed = match digest {
         Some(digest) => gzip_file(digest.as_bytes(), body.clone()).await,
-        None => gzip(body.clone()).await,
+        None => gzip(body.clone(), level_for_page(body.len())).await,
     };
     let Some(compressed) = compressed.filter(|it| it.len() < body.len()) else { return };
     *body = compressed;
@@ -152,7 +155,7 @@ async fn gzip_file(digest: &[u8], plain: Bytes) -> Option<Bytes> {
     if let Some(compressed) = locked(&FILES).by_digest.get(digest) {
         return Some(compressed.clone());
     }
-    let compressed = gzip(plain).await?;
+    let compressed = gzip(plain, Compression::default()).await?;
     locked(&FILES).add(digest, &compressed);
     Some(compressed)
 }
@@ -175,13 +178,18 @@ impl CompressedFiles {
     }
 }
 
-async fn gzip(plain: Bytes) -> Option<Bytes> {
+/// A page is compressed for each client, who waits meanwhile.
+fn level_for_page(bytes: usize) -> Compression {
+    if bytes > THOROUGH_BYTES_MAX { Compression::fast() } else { Compression::default() }
+}
+
+async fn gzip(plain: Bytes, level: Compression) -> Option<Bytes> {
     let core = timeout(WAIT_MAX, CORES.acquire()).await.ok()?;
     let padding = getrandom::u32().ok()? % (PADDING_BYTES_MAX + 1);
     let work = move || {
         let _core = core;
         let builder = GzBuilder::new().filename(vec![b'a'; padding as usize]);
-        let mut encoder = builder.write(Vec::new(), Compression::default());
+        let mut encoder = builder.write(Vec::new(), level);
         encoder.write_all(&plain)?;
         io::Result::Ok(encoder.finish()?.into())
     };
@@ -191,6 +199,16 @@ async fn gzip(plain: Bytes) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_large_page_is_compressed_with_less_effort_and_still_shrinks() {
+        let rows = (0..30_000).map(|n| format!("<td>{}</td>", n * 7_919 % 100_003));
+        let page = Bytes::from(String::from_iter(rows));
+        let quick = gzip(page.clone(), level_for_page(page.len())).await.unwrap();
+        let thorough = gzip(page.clone(), level_for_page(THOROUGH_BYTES_MAX)).await.unwrap();
+        assert!((thorough.len() + 200..page.len() / 2).contains(&quick.len()));
+        assert_eq!(crate::coding::gunzip(&quick, page.len()), Ok(page));
+    }
 
     #[tokio::test]
     async fn a_file_is_compressed_once_and_the_kept_ones_are_bounded() {
