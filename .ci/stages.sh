@@ -94,7 +94,8 @@ TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/packs.py bench/programs/data
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/network.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide
-    tests/dumps bench/mail.py bench/programs/mailer.py bench/users.py
+    tests/dumps bench/mail.py bench/programs/mailer.py bench/users.py bench/interfaces.py
+    bench/programs/pages.py bench/operations.py bench/programs/journal.py
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
     tests/session/hosts/operate.py tests/session/hosts/tier.py tests/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
@@ -319,13 +320,19 @@ stage_tour() {
     executed 1 "tour completed"
 }
 
-# Follows the guide as four organisations, on imitated machines.
+# Follows the guide as four organisations, on imitated machines. Their databases are imitated too,
+# except before a release, because PostgreSQL's starts and dumps take minutes.
 stage_guide() {
-    local private=(unshare --mount --net --propagation private)
+    local private=(unshare --mount --net --propagation private) postgres=()
     "${private[@]}" mount -t tmpfs tmpfs /srv || skipped "mounting is not permitted"
-    python3 -m pip install --quiet --upgrade --target "$LOGS/flask" \
-        --requirement examples/services/flask/requirements.txt
-    "${private[@]}" python3 -B tests/guide/check.py "$BINARY" "$LOGS/flask" | tee "$LOGS/guide.log"
+    if [ "${ALL:-no}" = yes ]; then
+        has_postgres || skipped "PostgreSQL cannot be installed"
+        postgres=("$(printf '%s\n' /usr/lib/postgresql/*/bin | sort --version-sort | tail -n 1)")
+    fi
+    python3 -m pip install --quiet --upgrade --target "$LOGS/shop" \
+        --requirement tests/guide/requirements.txt
+    "${private[@]}" python3 -B tests/guide/check.py "$BINARY" "$LOGS/shop" "${postgres[@]}" |
+        tee "$LOGS/guide.log"
     executed "$(count_after commands < "$LOGS/guide.log")" "commands of the guide ran as printed"
 }
 

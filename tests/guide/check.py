@@ -1,24 +1,32 @@
-"""check.py BINARY PACKAGES
+"""check.py BINARY PACKAGES [POSTGRES]
 
 Follows the guide as four organisations, and runs each command of its `console` blocks as printed.
 Only an organisation's letter and the placeholders ID and VERSION are replaced. Docker, systemd and
-the certificate authority are imitated. PACKAGES is a folder into which pip has installed Flask.
+the certificate authority are imitated. PACKAGES is a folder into which pip has installed
+requirements.txt.
+
+POSTGRES is the folder with PostgreSQL's programs. Without it, the database is imitated too, and
+the lines that the guide shows about its dump are not expected.
 
 Run it as root, in a new network namespace and a new mount namespace.
 """
 
 from __future__ import annotations
 
+import json
 import re
+import shutil
 import signal
 import sys
 import tempfile
 from pathlib import Path
 
-import image
-from machines import Machine, Network
-from pages import Command, GuideError, Page
+from image import Docker
+from machines import Machine, Network, shell
+from pages import CHECKOUT, Command, GuideError, Page
 
+SHOP = CHECKOUT / "examples/shop"
+DUMP_SETTINGS = {'  "db":', "    x-quorate:", '      dump: "postgres"'}
 PLACEHOLDERS = {"ID": r"^proposal (\S+)", "VERSION": r"^version +(\S+)"}
 
 
@@ -26,7 +34,7 @@ def adapted(command: Command, machine: Machine) -> Command:
     """Returns the first operator's command for another one, who sees other output."""
     if machine.name == "a":
         return command
-    own_names = r"(?<=org-)a|(?<=--host )a|(?<=(?:toml|.txt) )a(?=\.t\w+$)"
+    own_names = r"(?<=org-)a|(?<=--host )a|(?<=@mail\.)a|(?<=(?:toml|.txt) )a(?=\.t\w+$)"
     return Command(re.sub(own_names, machine.name, command.text))
 
 
@@ -45,34 +53,57 @@ def exchange(machines: list[Machine], ending: str) -> None:
 
 
 class Guide:
-    def __init__(self, folder: Path, packages: Path) -> None:
-        self.folder = folder
+    def __init__(self, docker: Docker, trial: Network) -> None:
+        self.docker = docker
+        # The shop is tried and packed on the first computer. The second one runs the doctor.
+        self.author, self.doctor = trial.add("ab")
         names = ["program", "verify", "setup", "monitor", "deploy", "backup", "members"]
         self.pages = {name: Page(f"guide/{name}") for name in names}
-        self.pages["replica"] = Page("repair/replica")
         self.count = sum(len(page.waiting) for page in self.pages.values())
-        page, base = self.pages["program"], image.base_layer(packages)
-        (program,), (dockerfile,) = page.blocks("python"), page.blocks("dockerfile")
-        second = program + '\n@app.get("/version")\ndef version():\n    return "second"\n'
-        for name, text in {"shop.tar": program, "shop-2.tar": second}.items():
-            (folder / name).write_bytes(image.build(dockerfile, base, text))
-        (folder / "requests.jsonl").write_text(page.blocks("json")[0])
+        if self.pages["program"].blocks("yaml") != [(SHOP / "compose.yaml").read_text()]:
+            raise GuideError("the guide does not show the shop's compose.yaml")
         setup = self.pages["setup"]
         self.profile = [setup.take("cd"), setup.take("export")]
         self.new_keys = [setup.take("quorate member new"), setup.take("cp")]
 
-    def try_program(self, machine: Machine) -> None:
-        program, verify = self.pages["program"], self.pages["verify"]
-        machine.receive(self.folder / "shop.tar", self.folder / "requests.jsonl")
-        machine.run(self.profile[0])
-        machine.keep_running(program.take("quorate dev"))
-        for page in program, verify:
+    def run_at_author(self, command: Command) -> None:
+        if command.text == "docker compose build":
+            self.docker.build(self.author.work)
+        elif command.text.startswith(("quorate dev", "quorate proxy")):
+            self.author.keep_running(command)
+        else:
+            self.author.run(command)
+
+    def begin_trial(self) -> tuple[Command, Command]:
+        """Starts the doctor, and returns its command and the one that prints its findings.
+
+        The doctor mostly waits. So the guide goes on meanwhile, with the findings that it shows.
+        """
+        page = self.pages["program"]
+        for machine in self.author, self.doctor:
+            machine.receive(*SHOP.iterdir())
+            machine.run(self.profile[0])
+        for beginning in ["echo", "docker"]:
+            self.run_at_author(page.take(beginning))
+        doctor, findings = page.take("quorate doctor"), page.take("cat")
+        if not self.docker.postgres:
+            findings.shown = [line for line in findings.shown if line not in DUMP_SETTINGS]
+        self.doctor.receive(self.author.work / ".env")
+        self.doctor.begin(doctor)
+        lines = [f"{line}\n" for line in findings.shown if line != ".."]
+        (self.author.work / findings.text.split()[1]).write_text("".join(lines))
+        return doctor, findings
+
+    def check_doctor(self, doctor: Command, findings: Command) -> None:
+        self.doctor.announce(doctor.text)
+        self.doctor.finish(doctor)
+        self.doctor.run(findings)
+
+    def try_program(self) -> None:
+        for page in self.pages["program"], self.pages["verify"]:
             while page.waiting:
-                command = page.take("")
-                if command.text.startswith("quorate proxy"):
-                    machine.keep_running(command)
-                else:
-                    machine.run(command)
+                self.run_at_author(page.take(""))
+        self.author.stop()
 
     def create_keys(self, machines: list[Machine]) -> None:
         for command in self.profile + self.new_keys:
@@ -88,13 +119,17 @@ class Guide:
         page = self.pages["setup"]
         self.create_keys(machines)
         for machine in machines:
-            machine.receive(self.folder / "shop.tar")
+            machine.receive(self.author.work / "shop.version")
         outputs = run_at_all(machines, page.take("quorate init"))
         if len({re.findall("fingerprint.*", output)[0] for output in outputs}) != 1:
             raise GuideError("the fingerprints differ")
+        add_relays(machines, page.take("install"))
         self.start(machines)
         run_at_all(machines, page.take("quorate status --check"), is_retried=True)
         machines[0].run(page.take("quorate curl"))
+        sent = Command("quorate status | grep 'mail: *none waits.*r[0-3] 1'")
+        machines[0].run(sent, is_retried=True)
+        machines[0].run(page.take("quorate status"))
 
     def monitor(self, machine: Machine) -> None:
         page = self.pages["monitor"]
@@ -106,12 +141,16 @@ class Guide:
 
     def deploy(self, machines: list[Machine]) -> None:
         page = self.pages["deploy"]
+        with (self.author.work / "shop.py").open("a") as program:
+            program.write(page.blocks("python")[0])
+        for beginning in ["docker", "quorate pack"]:
+            self.run_at_author(page.take(beginning))
         for machine in machines[:3]:
-            machine.receive(self.folder / "shop-2.tar")
-        run_at_all(machines[:2], page.take("quorate deploy --image"))
-        machines[2].run(page.take("quorate deploy --image"))
+            machine.receive(self.author.work / "shop-2.version")
+        run_at_all(machines[:2], page.take("quorate deploy shop"))
+        machines[2].run(page.take("quorate deploy shop"))
         wait_for_all(machines)
-        check_second_version(machines[0])
+        machines[0].run(page.take("quorate curl"))
         output = machines[0].run(page.take("quorate deploy --again"))
         again = filled(page.take("quorate deploy --again"), "VERSION", output)
         machines[1].run(again)
@@ -125,11 +164,11 @@ class Guide:
         machines[0].run(page.take("quorate audit"))
 
     def lose_disk(self, machine: Machine) -> None:
-        page = self.pages["replica"]
+        page = self.pages["backup"]
         machine.lose_disk()
         machine.run(page.take("tar"))
         machine.start_replica()
-        machine.run(page.take("quorate status --check"), is_retried=True)
+        machine.run(page.take("until"))
         check_second_version(machine)
 
     def change_members(self, machines: list[Machine], new: Machine) -> None:
@@ -152,6 +191,7 @@ class Guide:
             machine.run(Command(filled(accept, "ID", proposal).text))
         new.receive(first.replica / "policy.txt")
         new.run(page.take("quorate join"))
+        add_relays([new], page.take("install"))
         self.start([new])
         new.run(page.take("quorate status --check"), is_retried=True)
         first.run(page.take("quorate policy chain"))
@@ -179,15 +219,27 @@ def wait_for_proposal(machine: Machine) -> None:
     machine.run(Command("quorate proposals | grep '^proposal '"), is_retried=True)
 
 
+def add_relays(machines: list[Machine], store_password: Command) -> None:
+    for machine in machines:
+        machine.start_relay()
+        machine.run(Command(f"{store_password.text} <<< secret"))
+
+
 def check_second_version(machine: Machine) -> None:
-    url = f"https://{machine.name}.example:7400"
-    machine.run(Command(f"quorate curl {url}/version", ["second.."]))
-    machine.run(Command(f"quorate curl {url}/shops/tea/orders", ['[[1,"tea"]]']))
+    machine.run(Command(f"quorate curl https://{machine.name}.example:7400/sales", ['[["tea",1]]']))
 
 
-def follow(guide: Guide, trial: Network, real: Network, spare: Network) -> None:
-    guide.try_program(trial.add("a")[0])
-    trial.close()
+def check_mail(machines: list[Machine]) -> None:
+    """Replays, the deployment and the lost disk must not have repeated the only mail."""
+    lines = [line for machine in machines for line in machine.mails.read_text().splitlines()]
+    recipients = [json.loads(line)["to"] for line in lines]
+    if recipients != [["ann@example.org"]]:
+        raise GuideError(f"the relays have got mail for {recipients}")
+
+
+def follow(guide: Guide, real: Network, spare: Network) -> None:
+    doctor, findings = guide.begin_trial()
+    guide.try_program()
     machines = real.add("abcd")
     guide.set_up(machines)
     guide.monitor(machines[0])
@@ -195,22 +247,28 @@ def follow(guide: Guide, trial: Network, real: Network, spare: Network) -> None:
     guide.back_up(machines)
     guide.lose_disk(machines[3])
     guide.change_members(machines, real.add("e")[0])
+    check_mail(real.machines)
     real.close()
     guide.rehearse_recovery(machines, spare.add("abcd"))
+    guide.check_doctor(doctor, findings)
     for page in guide.pages.values():
         page.check_done()
 
 
 def main() -> None:
-    binary, packages = map(Path, sys.argv[1:])
+    binary, packages, *postgres = (Path(word).resolve() for word in sys.argv[1:])
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(1))
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         folder.chmod(0o755)
-        guide = Guide(folder, packages)
-        networks = [Network(folder / name, binary) for name in ("trial", "real", "spare")]
+        programs = folder / "bin"
+        programs.mkdir()
+        shutil.copy(binary, programs / "quorate")
+        docker = Docker(programs, packages, postgres[0] if postgres else None)
+        networks = [Network(folder / it, programs, packages) for it in ("trial", "real", "spare")]
         try:
-            follow(guide, *networks)
+            guide = Guide(docker, networks[0])
+            follow(guide, *networks[1:])
         except GuideError as error:
             for log in sorted(folder.glob("*/*/*.log")):
                 print(f"--- the end of {log}", *log.read_text().splitlines()[-8:], sep="\n")
@@ -218,6 +276,8 @@ def main() -> None:
         finally:
             for network in networks:
                 network.close()
+            # Some disks take a minute to delete all machines in turn, and seconds at the same time.
+            shell("find . -mindepth 2 -maxdepth 2 | xargs -n 1 -P 16 rm -rf", folder)
     print(f"commands: {guide.count}")
 
 
