@@ -1,4 +1,4 @@
-//! The table of scenarios. `docs/reference/performance.md` shows their results.
+//! The table of scenarios. `bench/README.md` shows their results.
 
 mod compare;
 mod endurance;
@@ -9,6 +9,7 @@ mod growth;
 mod latency;
 mod layer2;
 mod layer2_restarts;
+mod overhead;
 mod profile;
 mod programs;
 mod proofs;
@@ -33,7 +34,7 @@ pub(super) struct Scenario {
     pub(super) run: fn(&mut Runner) -> Result<Report, String>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 18] = [
+pub(super) const SCENARIOS: [Scenario; 19] = [
     compare::SCENARIO,
     profile::SCENARIO,
     faults::SCENARIO,
@@ -43,6 +44,7 @@ pub(super) const SCENARIOS: [Scenario; 18] = [
     sites::SCENARIO,
     groups::SCENARIO,
     programs::SCENARIO,
+    overhead::SCENARIO,
     serial::SCENARIO,
     timers::SCENARIO,
     workers::SCENARIO,

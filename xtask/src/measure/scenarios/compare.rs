@@ -79,7 +79,8 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
     }
     let chart = Some(draw(&table, &runner.options.numbers("connections"))?);
     let note = "The last column divides Quorate's row `all` with as many connections by this row, \
-                within each round. For `baseline`, it uses Quorate's row with the same `to`.";
+                within each round. For `baseline`, or without such a row, it uses the one with \
+                the same `to`.";
     let tables = [table, resources, reads].into_iter().chain(measure_stored(runner)?).collect();
     Ok(Report { tables, notes: vec![note.to_owned()], chart })
 }
@@ -190,7 +191,8 @@ fn measure_peer(
 
 /// Divides Quorate's throughput in the same round by that of `row`.
 fn ratio(row: &Measurement, round: &[Measurement]) -> f64 {
-    let to = if row.peer.kind == PeerKind::Baseline { &row.to } else { "all" };
+    let has_all = round.iter().any(|other| other.to == "all");
+    let to = if has_all && row.peer.kind != PeerKind::Baseline { "all" } else { &row.to };
     let quorate = round.iter().find(|other| {
         other.peer.kind == PeerKind::Quorate
             && other.to == to

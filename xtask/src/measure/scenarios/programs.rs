@@ -43,7 +43,8 @@ const PROGRAMS: [(&str, &str, &str); 4] = [
     ("Flask writes to SQLite", "gunicorn", FLASK),
 ];
 
-fn run(runner: &mut Runner) -> Result<Report, String> {
+/// Copies and compiles the programs. Returns their folder.
+pub(super) fn build_programs(runner: &Runner) -> Result<String, String> {
     let (sources, files) = (Path::new(FILES), runner.dir.join("files").join(VOLUME));
     fs::create_dir_all(&files).map_err(path_error(&files))?;
     for name in ["counter.mjs", "counter.py", "notes.py"] {
@@ -55,6 +56,11 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
         let paths = [files.join(name), sources.join(name).with_extension("go")];
         stdout_of(Command::new(go).args(["build", "-o"]).args(paths))?;
     }
+    Ok(files.to_string_lossy().into_owned())
+}
+
+fn run(runner: &mut Runner) -> Result<Report, String> {
+    let files = build_programs(runner)?;
     let costs = ["processor µs", "switches", "waits per instance"].map(|it| Column::Median(it, 0));
     let mut table =
         Table::new(&["program", "connections"], &[[THROUGHPUT, P50, P99], costs].concat());
@@ -62,7 +68,6 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
         &["Go"],
         &[Column::Median("this", 0), Column::Median("other", 0), Column::Ratio("ratio")],
     );
-    let files = files.to_string_lossy();
     for _ in runner.rounds() {
         for (name, tool, command) in PROGRAMS {
             if find_program(tool).is_none() {
