@@ -328,6 +328,7 @@ impl Execution {
     /// Runs a slot without answers, which never affect which requests are executed. It hashes no
     /// exchange and no root, so only further listing may follow, and then a rollback.
     fn list(&mut self, ordered: &Ordered) -> (Vec<Call>, Vec<RequestResult>) {
+        self.replay.expect_rollback();
         let mut calls = Vec::new();
         let mut applied = self.apply_items(ordered, &mut Answers::Listed(&mut calls));
         self.end_slot(applied.time, &mut applied.fresh);

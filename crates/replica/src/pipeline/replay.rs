@@ -280,6 +280,11 @@ impl ReplayTable {
             && self.signed.oldest.front().is_some_and(|oldest| is_young(oldest.seen.time, now))
     }
 
+    /// Makes further changes cheaper, if they are few and will be rolled back.
+    pub(crate) fn expect_rollback(&mut self) {
+        self.keys.begin_overlay();
+    }
+
     /// Remembers a request under a free key. Its index must be above all earlier ones.
     pub fn insert(&mut self, key: ReplayKey, seen: &SeenRequest) {
         let key = self.short_key(&key);

@@ -2,10 +2,13 @@
 //!
 //! There may be more than a million keys, and with service instances the state is cloned before
 //! every slot. Keys are hashes, so their first bits spread them evenly over the parts.
+//!
+//! A part of a full table has about 23 kB. So changes that will be rolled back go into an overlay,
+//! and copy no part.
 
 use super::ReplayKey;
 use quorate_types::Index;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The number of parts. A clone copies a part when it changes it.
 const PARTS: usize = 1024;
@@ -13,24 +16,36 @@ const PARTS: usize = 1024;
 /// The most keys that a search reads one by one. Clients may choose keys that are spread badly.
 const SCAN_MAX: usize = 32;
 
+/// It is sorted by key.
+type Part = Vec<(ReplayKey, Index)>;
+
 /// Maps each remembered key to the index of its entry.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
-    /// Each part is sorted by key.
-    parts: Vec<Arc<Vec<(ReplayKey, Index)>>>,
+    parts: Arc<Vec<Arc<Part>>>,
+    /// The changes since [`Self::begin_overlay`]. A removed key has no index.
+    overlay: Option<BTreeMap<ReplayKey, Option<Index>>>,
     len: usize,
 }
 
 impl Keys {
     pub(super) fn new() -> Self {
-        Self { parts: vec![Arc::default(); PARTS], len: 0 }
+        Self { parts: Arc::new(vec![Arc::default(); PARTS]), overlay: None, len: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
+    /// Keeps all further changes out of the parts.
+    pub(super) fn begin_overlay(&mut self) {
+        self.overlay.get_or_insert_default();
+    }
+
     pub(super) fn get(&self, key: &ReplayKey) -> Option<Index> {
+        if let Some(changed) = self.overlay.as_ref().and_then(|overlay| overlay.get(key)) {
+            return *changed;
+        }
         let part = self.parts.get(part_of(key))?;
         let at = search(part, key).ok()?;
         part.get(at).map(|(_, index)| *index)
@@ -38,26 +53,34 @@ impl Keys {
 
     /// Sets the index of a key.
     pub(super) fn insert(&mut self, key: ReplayKey, index: Index) {
-        let Some(part) = self.parts.get_mut(part_of(&key)).map(Arc::make_mut) else { return };
-        match search(part, &key) {
-            Ok(at) => part[at].1 = index,
-            Err(at) => {
-                part.insert(at, (key, index));
-                self.len += 1;
-            }
-        }
+        let before = self.set(key, Some(index));
+        self.len += usize::from(before.is_none());
     }
 
     /// Removes a key if it maps to this index.
     pub(super) fn remove(&mut self, key: &ReplayKey, index: Index) {
-        // Do not copy a part that will not change.
-        if self.get(key) != Some(index) {
-            return;
-        }
-        let Some(part) = self.parts.get_mut(part_of(key)).map(Arc::make_mut) else { return };
-        if let Ok(at) = search(part, key) {
-            part.remove(at);
+        if self.get(key) == Some(index) {
+            self.set(*key, None);
             self.len -= 1;
+        }
+    }
+
+    /// Sets or removes a key's index, and returns the previous one.
+    fn set(&mut self, key: ReplayKey, index: Option<Index>) -> Option<Index> {
+        if self.overlay.is_some() {
+            let before = self.get(&key);
+            self.overlay.as_mut()?.insert(key, index);
+            return before;
+        }
+        let part = Arc::make_mut(Arc::make_mut(&mut self.parts).get_mut(part_of(&key))?);
+        match (search(part, &key), index) {
+            (Ok(at), Some(index)) => Some(std::mem::replace(&mut part[at].1, index)),
+            (Ok(at), None) => Some(part.remove(at).1),
+            (Err(at), Some(index)) => {
+                part.insert(at, (key, index));
+                None
+            }
+            (Err(_), None) => None,
         }
     }
 
@@ -93,13 +116,38 @@ mod tests {
     use super::*;
     use quorate_types::Digest;
 
+    fn key(number: u16) -> ReplayKey {
+        let mut bytes = [0; 32];
+        bytes[..2].copy_from_slice(&number.wrapping_mul(40_503).to_be_bytes());
+        ReplayKey(Digest(bytes))
+    }
+
+    #[test]
+    fn an_overlay_gives_the_same_answers_and_copies_no_part() {
+        let mut direct = Keys::new();
+        (0..200).for_each(|number| direct.insert(key(number), Index(0)));
+        let before = direct.clone();
+        let mut overlaid = direct.clone();
+        overlaid.begin_overlay();
+        for step in 0..2_000_u16 {
+            let [number, action, ..] = quorate_proof::sha256(&step.to_be_bytes()).0;
+            let changed = key(number.into());
+            let index = Index((action % 2).into());
+            for keys in [&mut direct, &mut overlaid] {
+                if action < 100 {
+                    keys.insert(changed, index)
+                } else {
+                    keys.remove(&changed, index)
+                }
+            }
+            assert_eq!(overlaid.get(&changed), direct.get(&changed), "in step {step}");
+            assert_eq!(overlaid.len(), direct.keys().count(), "in step {step}");
+        }
+        assert!(Arc::ptr_eq(&before.parts, &overlaid.parts));
+    }
+
     #[test]
     fn a_clone_is_not_changed_by_its_original() {
-        let key = |n: u16| {
-            let mut bytes = [0; 32];
-            bytes[..2].copy_from_slice(&n.wrapping_mul(40_503).to_be_bytes());
-            ReplayKey(Digest(bytes))
-        };
         let mut keys = Keys::new();
         (0..3_000).for_each(|n| keys.insert(key(n), Index(n.into())));
         let before = keys.clone();
