@@ -22,6 +22,9 @@ run_cargo() {
     rm -f "$out"
 }
 
+# Runs a command whose release build only has to work, and so may take much less time.
+unoptimised() { CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=false "$@"; }
+
 # Adds up the passed tests in a log's summaries.
 count_passed() { awk '/^test result: /{sum += $4} END {print sum + 0}' "$1"; }
 
@@ -229,7 +232,7 @@ install_from_git() {
     git push --quiet "$source" "$commit:refs/heads/main"
     # Otherwise cargo would reuse what it built from another commit of the repository.
     rm -rf "$LOGS"/install/release/.fingerprint/quorate-*
-    (cd "$1" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
+    (cd "$1" && CARGO_TARGET_DIR=$LOGS/install unoptimised \
         cargo install --locked --git "file://$source" --root "$1")
     "$1/bin/quorate" version --verbose | grep "^commit: *$commit$"
 }
@@ -261,7 +264,7 @@ stage_install() {
     # `-m` gives the files the current time. Otherwise cargo would reuse builds of earlier packages.
     for package in "$packages"/*.crate; do tar -xmzf "$package" -C "$dir/packages"; done
     packages_as_workspace "$dir/packages"
-    (cd "$dir/packages" && CARGO_TARGET_DIR=$LOGS/install CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
+    (cd "$dir/packages" && CARGO_TARGET_DIR=$LOGS/install unoptimised \
         cargo build --release --package quorate-cli --package shop)
     cp "$LOGS"/install/release/{quorate,shop} "$dir"
     check_serves "$dir/quorate" PUT /kv/tea
@@ -723,7 +726,7 @@ stage_musl() {
     has_target $triple || skipped "the target $triple cannot be installed"
     command -v musl-gcc > /dev/null || install_package musl-tools ||
         skipped "musl-gcc cannot be installed"
-    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo xtask musl
+    unoptimised cargo xtask musl
     "$TARGET/$triple/release/quorate" version
     executed 1 "static binary built"
 }
