@@ -286,13 +286,15 @@ async fn submit_until_executed(
     request: &Request,
 ) -> Result<TimedResponse, Refusal> {
     let is_spent = request.signature.is_some() || request.field(idempotency::HEADER).is_some();
-    let (mut salt, mut left) = (request.salt, if is_spent { 0 } else { RESUBMISSIONS_MAX });
+    let mut salt = request.salt;
+    let mut left = if is_spent { 0 } else { RESUBMISSIONS_MAX };
     loop {
         let response = backend.submit(Request { salt, ..request.clone() }).await?;
         if left == 0 || !backend.was_withheld(&response.proven) {
             return Ok(response);
         }
-        (salt, left) = (random_salt()?, left - 1);
+        salt = random_salt()?;
+        left -= 1;
     }
 }
 

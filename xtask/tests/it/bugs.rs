@@ -56,7 +56,8 @@ fn mismatches(table: &str, code: &str, sources: &[TextFile]) -> Vec<String> {
 
 #[test]
 fn the_table_of_seeded_bugs_matches_the_code() {
-    let (table, code) = (read("crates/sim/seeded-bugs.tsv"), read("crates/types/src/bug.rs"));
+    let table = read("crates/sim/seeded-bugs.tsv");
+    let code = read("crates/types/src/bug.rs");
     assert!(bugs(&code).len() >= 40, "only {} bugs were seen", bugs(&code).len());
     assert_none(
         mismatches(&table, &code, &files(".rs")),

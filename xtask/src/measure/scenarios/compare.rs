@@ -235,13 +235,21 @@ fn draw(table: &Table, connections: &[u64]) -> Result<String, String> {
 mod tests {
     use super::*;
 
+    fn row(peer: Peer, to: &str, connections: u64, per_second: f64) -> Measurement {
+        let sample = Sample { per_second, ..Sample::default() };
+        Measurement { peer, to: to.to_owned(), connections, sample }
+    }
+
+    #[test]
+    fn a_peer_is_compared_with_one_gateway_if_no_row_has_all() {
+        let [quorate, _, cometbft, ..] = Peer::ALL;
+        let round = [row(cometbft, "one", 100, 100.0), row(quorate, "one", 100, 600.0)];
+        assert_eq!(ratio(&round[0], &round).to_string(), "6");
+    }
+
     #[test]
     fn a_baseline_is_compared_with_the_same_row_and_a_peer_with_all_gateways() {
         let [quorate, baseline, cometbft, ..] = Peer::ALL;
-        let row = |peer, to: &str, connections, per_second| {
-            let sample = Sample { per_second, ..Sample::default() };
-            Measurement { peer, to: to.to_owned(), connections, sample }
-        };
         let round = [
             row(baseline, "one", 100, 300.0),
             row(cometbft, "one", 100, 100.0),

@@ -66,7 +66,8 @@ pub(super) fn all() -> Vec<Entry> {
 /// Returns the entries with this name, or a table with its keys. If there are none, it returns the
 /// keys that have this name inside any table.
 pub(super) fn named(name: &str) -> Vec<Entry> {
-    let (prefix, suffix) = (format!("{name}."), format!(".{name}"));
+    let prefix = format!("{name}.");
+    let suffix = format!(".{name}");
     let is_named = |entry: &Entry| entry.name == name || entry.name.starts_with(&prefix);
     let (found, others): (Vec<_>, Vec<_>) = all().into_iter().partition(is_named);
     if !found.is_empty() {
