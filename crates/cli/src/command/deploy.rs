@@ -334,7 +334,10 @@ impl Deploy {
         }
         let is_new = !is_running && self.again.is_none();
         if is_new && matches!(progress, Progress::Running(_)) && has_timers(&reached).await {
-            console.note("timers wait for the first request, so you can still take this back");
+            console.note(
+                "timers wait for the first request. Going back undoes a migration only before \
+                 that request, which a client may have sent already",
+            );
         }
         if is_running && !withdraws && matches!(progress, Progress::Running(_)) {
             console.note("this version was already deployed: a quorum had accepted it");

@@ -86,7 +86,8 @@ impl New {
         console.line(format_args!("member    {}", file.display()));
         console.note(format_args!(
             "give this file to the other organisations, and get theirs; then all run\n  \
-             {} init --name NAME --dir DIR --member FILE --member FILE ..",
+             {} init --name NAME --dir DIR --member FILE --member FILE ..\n\
+             with the file from `pack` after `init`, or with the options of another program",
             program.name()
         ));
         if member.group.is_some() {

@@ -41,7 +41,8 @@ impl Pack {
         console.result(&json!({ "file": name, "images": ids }), text);
         if !console.is_json() {
             console.note(format_args!(
-                "it holds all passwords, so send it privately. Each operator then runs:\n  \
+                "it holds all passwords, so send it privately. For a new cluster, each operator \
+                 passes it to `init`. For a running one, each runs:\n  \
                  quorate deploy {} --config FILE",
                 quote_for_shell(&name)
             ));
