@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 import time
@@ -180,7 +179,8 @@ class Machine:
 
     def lose_disk(self) -> None:
         self.stop()
-        shutil.rmtree(self.replica)
+        # Unlike systemd, this does not wait for the database, which may still remove files.
+        self.replica.rename(self.folder / "lost")
         self.replica.mkdir(0o700)
         os.chown(self.replica, USER, USER)
 

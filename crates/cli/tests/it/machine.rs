@@ -10,10 +10,14 @@ use std::{env, sync::LazyLock};
 pub(crate) const LIMIT: &str = "QUORATE_SANDBOX_LIMIT";
 
 /// The warnings about missing mechanisms. Only the real binary can probe them, because a probe
-/// starts the running executable again.
+/// starts the running executable again. `offline` has a probe of its own, because it needs
+/// Landlock's rules for ports only without `namespaces`.
 static REFUSALS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let init = "init --output json --dir probe --run true --agree trace,namespaces,offline";
-    let warnings = User::new().line(init).exits(0).stderr;
+    let probe = |mechanisms| {
+        let init = format!("init --output json --dir probe --run true --agree {mechanisms}");
+        User::new().line(&init).exits(0).stderr
+    };
+    let warnings = probe("trace,namespaces") + &probe("offline");
     let warnings = warnings.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     warnings.map(|line| line["warning"]["message"].as_str().unwrap().to_owned()).collect()
 });
@@ -45,6 +49,11 @@ pub(crate) fn require(mechanisms: &[Mechanism]) -> bool {
         }
     }
     true
+}
+
+/// Like [`require`], for the mechanisms without which a replica rehearses nothing.
+pub(crate) fn require_rehearsals() -> bool {
+    require(&[Mechanism::Trace, Mechanism::Namespaces])
 }
 
 /// Returns whether the machine has a sandbox at all. If not, reports that the test is skipped.

@@ -102,7 +102,8 @@ fn a_read_route_that_writes_is_found_and_switched_off_and_never_reaches_the_log(
         user.run(&[&["doctor", "determinism", "--replay", "requests"], &program[..]].concat());
     assert!(doctor.fails(1, "answers-differ").stdout.contains("read route wrote"));
 
-    user.run(&[&["init", "--dir", "c", "--port", &port], &program[..]].concat()).exits(0);
+    let init = ["init", "--dir", "c", "--port", &port, crate::machine::agree()];
+    user.run(&[&init[..], &program[..]].concat()).exits(0);
     // Under this edition, a checkpoint comes between the two rounds.
     user.lower_edition("c", 3);
     let dev = Dev::start(&user, &["--dir", "c"]);

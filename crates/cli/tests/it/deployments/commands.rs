@@ -54,6 +54,9 @@ fn a_command_runs_once_and_a_late_operator_only_sees_its_result() {
 
 #[test]
 fn a_command_that_is_replaced_or_interrupted_in_its_rehearsal_gets_no_vote() {
+    if !crate::machine::require_rehearsals() {
+        return;
+    }
     let Some((fixture, _dev)) = Fixture::start() else { return };
     fixture.count(0).exits(0);
     let is_rehearsing = || fixture.data(0).join("rehearsal").exists();

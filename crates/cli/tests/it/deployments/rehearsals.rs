@@ -5,7 +5,6 @@ use crate::{
     binary::Run,
     running::{Dev, free_ports, gateway, wait_for},
 };
-use quorate_testing::skip_for_mechanism;
 use std::{
     fs,
     net::{TcpListener, UdpSocket},
@@ -56,13 +55,11 @@ impl Fixture {
         program: &str,
         options: &[&str],
     ) -> Option<(Self, Dev)> {
-        let (fixture, dev) = Self::start_in(edition, program, options)?;
-        fixture.wait_until_serving();
-        let rules = fixture.status(0).unwrap()["copy"]["rules"]["agree"].to_string();
-        if !rules.contains("trace") || !rules.contains("namespaces") {
-            skip_for_mechanism(true, "a rehearsal needs trace and namespaces");
+        if !crate::machine::require_rehearsals() {
             return None;
         }
+        let (fixture, dev) = Self::start_in(edition, program, options)?;
+        fixture.wait_until_serving();
         for tea in TEAS.split_whitespace() {
             fixture.post("/orders", tea);
         }

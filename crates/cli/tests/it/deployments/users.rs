@@ -187,6 +187,9 @@ fn an_operator_with_all_the_data_can_write_only_as_its_own_people() {
 
 #[test]
 fn cookies_outlast_switches_and_new_keys_and_a_signed_write_runs_once() {
+    if !crate::machine::require_rehearsals() {
+        return;
+    }
     let Some((fixture, _dev)) = start() else { return };
     let proxy = Proxy::start(&fixture, "acme");
     let browsers = [proxy.open_browser(), proxy.open_browser()];

@@ -180,7 +180,9 @@ fn a_replica_and_both_sequencers_are_replaced_slow() {
         sequencers.launch(6);
         wait_for_pair(&sequencers, 7);
     });
-    user.line(&format!("curl --policy {POLICY} --wait final -X POST {}/login", urls[2])).exits(0);
+    // If the restart was slow, the standby has taken the lead.
+    let either = format!("{}/login --also {}", urls[2], urls[3]);
+    user.line(&format!("curl --policy {POLICY} --wait final -X POST {either}")).exits(0);
     user.write(
         "chain.txt",
         user.line(&format!("policy chain --policy {POLICY} {}", urls[2])).exits(0).stdout,
