@@ -20,10 +20,18 @@ from folder import describe
 from members import Member
 from writers import MODEL, Writer
 
+CALL_TURN_SECONDS = 45
 
-def wait(cluster: Cluster, find_problem: Callable[..., str | None], *arguments: object) -> None:
+
+def wait(
+    cluster: Cluster,
+    find_problem: Callable[..., str | None],
+    *arguments: object,
+    extra_seconds: int = 0,
+) -> None:
     """Waits until `find_problem(*arguments)` returns nothing."""
-    deadline = time.monotonic() + cluster.timeout_seconds
+    seconds = cluster.timeout_seconds + extra_seconds
+    deadline = time.monotonic() + seconds
     while True:
         for writer in cluster.writers:
             if writer.fault:
@@ -32,7 +40,7 @@ def wait(cluster: Cluster, find_problem: Callable[..., str | None], *arguments: 
         if not problem:
             return
         if time.monotonic() > deadline:
-            raise Wrong(f"after {cluster.timeout_seconds} s, {problem}")
+            raise Wrong(f"after {seconds} s, {problem}")
         time.sleep(0.5)
 
 
@@ -223,7 +231,9 @@ def check_charges(cluster: Cluster) -> None:
         missing = due - set(keys_by_order)
         return f"{len(missing)} calls were never sent" if missing else None
 
-    wait(cluster, delivery_problem)
+    # A restarted replica may wait for a turn and two rounds, because another may still be sending.
+    turns = 1 + 2 * max(len(group) for group in cluster.groups())
+    wait(cluster, delivery_problem, extra_seconds=turns * CALL_TURN_SECONDS)
     # The bank's threads may add orders meanwhile.
     if any(len(keys) > 1 for keys in keys_by_order.copy().values()):
         raise Wrong("one order was charged under two keys")
