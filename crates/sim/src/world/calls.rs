@@ -104,12 +104,29 @@ impl World {
 
     pub(super) fn on_fetch_reply(&mut self, id: MachineId, ticket: Ticket, reply: &Reply) {
         let fetch = self.calls.senders.get_mut(&id).and_then(|it| it.fetches.remove(&ticket));
-        let (Some(fetch), Reply::Certified(certified)) = (fetch, reply) else { return };
-        let proven = answer::prove_certified(self.cluster_of(id), self.id_of(id), certified);
+        let Some(fetch) = fetch else { return };
+        let Some(proven) = self.prove_fetch(id, reply) else { return };
         let stall_ms =
             if self.fails_now("sender-stalls") { self.rng.below(STALL_MS_MAX) } else { 0 };
         if let Some(it) = self.calls.senders.get_mut(&id) {
             it.replies.push((self.now.plus(Duration::from_millis(stall_ms)), fetch, proven));
+        }
+    }
+
+    /// Returns the answer to a fetch. Like a node, it reads an earlier entry from the log.
+    fn prove_fetch(&self, id: MachineId, reply: &Reply) -> Option<Proven> {
+        let cluster = self.cluster_of(id);
+        let replica = self.id_of(id);
+        match reply {
+            Reply::Certified(certified) => {
+                Some(answer::prove_certified(cluster, replica, certified))
+            }
+            Reply::Earlier(index) => {
+                let process = self.machines[id.position()].process.as_ref()?;
+                let (_, proven) = answer::prove_earlier(cluster, replica, process, *index).ok()?;
+                Some(proven)
+            }
+            Reply::Refused(_) | Reply::Read(_) | Reply::NotRead => None,
         }
     }
 
