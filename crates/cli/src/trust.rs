@@ -3,9 +3,10 @@
 
 use crate::{Exit, Failure};
 use quorate_client::{
-    Authorities, Endpoint, HeldPin, PinError, Pins, TransportError, TrustError, Trusted, Url,
-    served_policy, trusted_policy,
+    Authorities, Endpoint, PinError, Pins, TransportError, TrustError, Trusted, Url, served_policy,
+    trusted_policy,
 };
+#[cfg(target_os = "linux")]
 use quorate_config::Config;
 use quorate_proof::{Policy, PolicyTree};
 use std::path::{Path, PathBuf};
@@ -105,11 +106,12 @@ pub(crate) fn read_policy(path: &Path) -> Result<Policy, Failure> {
 }
 
 /// Pins a development chain's policy for the URLs of a local gateway, until the result is dropped.
+#[cfg(target_os = "linux")]
 pub(crate) fn hold_pins(
     config: &Config,
     url: &str,
     port: u16,
-) -> Result<Vec<HeldPin>, Box<dyn std::error::Error>> {
+) -> Result<Vec<quorate_client::HeldPin>, Box<dyn std::error::Error>> {
     let pins = Pins::of_user()?;
     let urls =
         [url.to_owned(), format!("localhost:{port}"), format!("{}:{port}", config.file().name)];
