@@ -223,7 +223,8 @@ stage_dist() {
 # Installs from a repository's URL into the given empty folder.
 install_from_git() {
     local source="$LOGS/quorate.git" commit
-    # Include uncommitted changes.
+    # Include uncommitted changes. If only the files' times have changed, `stash create` would fail.
+    git update-index -q --refresh
     commit=$(git -c user.name=ci -c user.email=ci@localhost stash create)
     commit=${commit:-$(git rev-parse HEAD)}
     rm -rf "$source"
