@@ -7,7 +7,7 @@ skipped() { echo "skipped: $1"; exit 0; }
 # sample SMALL FULL: prints the size of a stage's sample, which is full only before a release.
 sample() { if [ "${ALL:-no}" = yes ]; then echo "$2"; else echo "$1"; fi; }
 
-# The binary for simulations and the matrix. A release build takes a quarter of an hour on a slow
+# The binary for simulations and the matrix. A release build takes half an hour on a slow
 # machine, so only --all makes one. The tests' build is slower, and also checks invariants.
 BINARY=$BUILT/$(sample debug release)/quorate
 
