@@ -84,6 +84,9 @@ fn a_new_volume_gets_the_files_that_the_program_saw() {
     assert_eq!(stopped.adopt("/uploads"), [Path::new("srv/shop/uploads")]);
     let about = |name: &str| stopped.work("uploads").join(name).symlink_metadata().unwrap();
     assert!(about("link").is_symlink() && about("pipe").file_type().is_fifo());
+    assert_eq!(["added", "emptied"].map(|name| about(name).mode() & 0o777), [0o640, 0o300]);
+    // Only the superuser could list it otherwise.
+    files::restore_permissions(&stopped.work("uploads/emptied"), 0o500);
     ["link", "pipe"]
         .iter()
         .for_each(|it| fs::remove_file(stopped.work("uploads").join(it)).unwrap());
@@ -92,7 +95,6 @@ fn a_new_volume_gets_the_files_that_the_program_saw() {
         ["added=photo", "emptied/new=new", "linked=photo", "replaced=new", "untouched/old=old"]
     );
     assert_eq!(about("added").ino(), about("linked").ino());
-    assert_eq!(["added", "emptied"].map(|name| about(name).mode() & 0o777), [0o640, 0o300]);
     let has_switch_time = |name| about(name).modified().unwrap() == UNIX_EPOCH + TIME;
     assert_eq!(["added", "emptied", "untouched/old"].map(has_switch_time), [true, true, false]);
     assert!(filled::read(&stopped.work("")).unwrap().unwrap().contains(Path::new("uploads")));
