@@ -82,7 +82,9 @@ pub mod status;
 mod tests;
 pub mod ticks;
 
-pub use outcomes::{acceptance, answers, deploy, difference, outcome, retries, shed};
+pub use outcomes::{
+    RETURN_WAIT_MAX, acceptance, answers, deploy, difference, outcome, retries, shed,
+};
 pub use pipeline::{admit, certify, execute, order, record, replay, signatures};
 pub use recovery::{bootstrap, entries, rejoin, snapshot, sync};
 

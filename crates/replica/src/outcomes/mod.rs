@@ -61,6 +61,10 @@ const INCONCLUSIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same if too few instances have answered. A returning one's first call may be much slower.
 const PARTNER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The longest that a slot waits for a member that is down, while instances return: first for its
+/// announcement, and then for its report.
+pub const RETURN_WAIT_MAX: Duration = partners::WAIT_MAX.saturating_add(PARTNER_TIMEOUT);
+
 /// For how many windows above the stable slot a replica keeps reports.
 const KEPT_WINDOWS: u64 = 2;
 

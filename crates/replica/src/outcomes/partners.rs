@@ -26,7 +26,7 @@ use std::{
 
 /// How long an instance waits for members that neither announce the slot nor report on it. One that
 /// is being restored reports after ten seconds, and one that never failed after its calls.
-const WAIT_MAX: Duration = Duration::from_secs(25);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(25);
 
 /// The least time for which a partner that has failed is ignored.
 const IGNORED_MIN: Duration = Duration::from_millis(250);

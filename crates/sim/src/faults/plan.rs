@@ -25,6 +25,7 @@ use crate::{
     },
 };
 use quorate_protocol::EngineKind;
+use quorate_replica::RETURN_WAIT_MAX;
 use quorate_types::{ReplicaId, Time};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
@@ -357,8 +358,8 @@ impl Plan {
                 behaviours.insert(Behaviour::ClaimReady);
             }
         }
-        // Each request may cost all instances a restore.
-        let restore = instances.outage.values().map(|pace| pace.restore()).max();
+        // Each request may cost all instances a restore, and a wait for a member that is down.
+        let restore = instances.outage.values().map(|pace| pace.restore() + RETURN_WAIT_MAX).max();
         plan.instances = Some(instances);
         let requests = u32::try_from(plan.requests * plan.clients).unwrap_or(u32::MAX);
         let per_request = RETRY_TIMEOUT + restore.unwrap_or_default();

@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Returns the answer to a fetch. Like a node, it reads an earlier entry from the log.
-    fn prove_fetch(&self, id: MachineId, reply: &Reply) -> Option<Proven> {
+    fn prove_fetch(&mut self, id: MachineId, reply: &Reply) -> Option<Proven> {
         let cluster = self.cluster_of(id);
         let replica = self.id_of(id);
         match reply {
@@ -123,8 +123,13 @@ impl World {
             }
             Reply::Earlier(index) => {
                 let process = self.machines[id.position()].process.as_ref()?;
-                let (_, proven) = answer::prove_earlier(cluster, replica, process, *index).ok()?;
-                Some(proven)
+                match answer::prove_earlier(cluster, replica, process, *index) {
+                    Ok((_request, proven)) => Some(proven),
+                    Err(reason) => {
+                        self.check_unproven(id, &reason);
+                        None
+                    }
+                }
             }
             Reply::Refused(_) | Reply::Read(_) | Reply::NotRead => None,
         }

@@ -29,6 +29,14 @@ fn seeds(first: u64, seeds: u64) -> Outcome {
 }
 
 #[test]
+fn a_run_has_time_for_instances_that_keep_waiting_for_a_member_that_is_down() {
+    let options = Options { mix: Mix::Reads, ..Options::new(605_371_004_570, 1) };
+    let summary = swarm(&options, |_event| ControlFlow::Continue(()));
+    assert!(summary.failed.is_empty());
+    assert!(summary.sum.injected.contains_key("copy-returned"), "{:?}", summary.sum.injected);
+}
+
+#[test]
 fn faulty_instances_stop_nothing_and_no_wrong_answer_is_certified() {
     let sum = seeds(0, 60);
     let faults = InstanceFault::ALL.map(InstanceFault::name);
