@@ -87,7 +87,7 @@ impl New {
         console.note(format_args!(
             "give this file to the other organisations, and get theirs; then all run\n  \
              {} init --name NAME --dir DIR --member FILE --member FILE ..\n\
-             with the file from `pack` after `init`, or with the options of another program",
+             and add the file from `pack`, or their service's options; the default is `kv`",
             program.name()
         ));
         if member.group.is_some() {
