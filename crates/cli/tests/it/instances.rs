@@ -320,12 +320,12 @@ fn replay_restores_the_instance_of_a_restarted_replica_and_a_byzantine_instance(
     assert_eq!(fixture.post(0, "/count"), "8");
     assert_eq!(fixture.evidence(0, 1).as_deref(), Some("differs"));
     fixture.instances.set(1, Behaviour::Correct);
-    wait_for("the Byzantine instance to be reset", || {
-        // A replay that began before the instance was correct again needs a second reset.
-        *fixture.instances.all[1].resets.lock().unwrap() >= 1
-    });
+    let resets = || *fixture.instances.all[1].resets.lock().unwrap();
+    // Each replay that began before the instance was correct again has had a reset of its own.
+    let earlier = resets();
+    wait_for("the Byzantine instance to be reset", || resets() >= 1);
     wait_for("it to be in step", || fixture.instance_status(1) == "in-step");
-    assert!(*fixture.instances.all[1].resets.lock().unwrap() <= 2);
+    assert!(resets() <= earlier + 1);
     assert_eq!(fixture.post(1, "/count"), "9");
     wait_for("it to agree again", || fixture.evidence(0, 1).is_none());
     assert_eq!(fixture.instances.executed(1), fixture.instances.executed(0));

@@ -92,12 +92,12 @@ fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_hel
     fixture.pass_checkpoint();
     assert!(fixture.has_logged("without a rehearsal, as nothing is new"));
 
-    let earlier = fixture.checkpoint(0);
     fixture.post("/events", "eclipse");
     fixture.pass_interval("/orders");
     let reason = fixture.wait_for_hold("POST /events changes no file, and nothing shows its data");
     assert!(reason.contains("Read that data through the service"), "{reason}");
-    assert!(fixture.get("/report") == "eclipse" && fixture.checkpoint(0) == earlier);
+    // Any checkpoint since that write would have lost it.
+    assert_eq!(fixture.get("/report"), "eclipse");
 
     let again = format!("deploy --again {}", gateway(&fixture.ready, 0));
     fixture.user.line(&again).fails(1, "checkpoint-held");

@@ -43,7 +43,7 @@ fn a_group_splits_while_requests_wait_with_and_without_keys() {
             .stdout
     };
     put(&urls[0], "--save saved ");
-    members.operate(1, "snapshot parent").exits(0);
+    members.operate(0, "snapshot parent").exits(0);
     members.operate(0, "propose split --second r5,r6,r7").fails(2, "split-too-small");
 
     let draw = format!("--draw {:032}", 7);
