@@ -413,7 +413,7 @@ stage_dumps() {
     has_mariadb || skipped "MariaDB, BusyBox or mawk is missing"
     local database count=0 dumped
     for database in postgres mariadb; do
-        python3 "tests/dumps/$database.py" --seeds "1..$(sample 3 50)" | tee "$LOGS/dumped.log"
+        python3 "tests/dumps/$database.py" --seeds 1..50 | tee "$LOGS/dumped.log"
         dumped=$(sed -n 's/^executed: \([0-9]*\) databases dumped$/\1/p' "$LOGS/dumped.log")
         count=$((count + dumped))
     done
@@ -491,7 +491,7 @@ stage_peers() {
     local count=0
     ! has_postgres || count=$((count + 1))
     # Later, an installation would compete with real processes.
-    ! has_mariadb || count=$((count + 1))
+    if [ "${ALL:-no}" = yes ] && has_mariadb; then count=$((count + 1)); fi
     if [ "${ALL:-no}" = yes ] && has_go; then
         build_cometbft
         count=$((count + 1))

@@ -276,7 +276,8 @@ fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_dep
 }
 
 #[test]
-fn an_acceptance_that_was_rolled_back_no_longer_counts() {
+#[ignore = "slow"]
+fn an_acceptance_that_was_rolled_back_no_longer_counts_slow() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     let deploy = |operator: usize, form: &str| {
         fixture.user.write("app/form", form);

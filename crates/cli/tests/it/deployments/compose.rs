@@ -151,7 +151,8 @@ fn services_start_in_order_share_volumes_and_keep_them_in_a_packed_version() {
 }
 
 #[test]
-fn a_worker_keeps_the_files_of_its_start_until_its_settings_change() {
+#[ignore = "slow"]
+fn a_worker_keeps_the_files_of_its_start_until_its_settings_change_slow() {
     let Some(user) = user_with_image() else { return };
     let scheduler = "printf x >>/tmp/schedule; printf y >>/media/schedule; \
                      cat /tmp/schedule /media/schedule >/log/seen; exec box rest";

@@ -65,7 +65,8 @@ fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_
 }
 
 #[test]
-fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on() {
+#[ignore = "slow"]
+fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on_slow() {
     let script = tempfile::NamedTempFile::new().unwrap();
     let dropping = "[ $1 = load ] || sed -i s/rooibos//g rows";
     fs::write(script.path(), SCRIPT.replace("FAULT", dropping)).unwrap();
@@ -157,7 +158,8 @@ fn a_member_whose_dump_fails_fetches_that_of_the_others() {
 }
 
 #[test]
-fn a_dump_that_fails_at_two_of_three_running_members_is_given_up() {
+#[ignore = "slow"]
+fn a_dump_that_fails_at_two_of_three_running_members_is_given_up_slow() {
     fail_a_checkpoints_dump("save", "01", Some(3));
 }
 

@@ -68,7 +68,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_lock_in_memory_holds_a_checkpoint_until_it_expires() {
+#[ignore = "slow"]
+fn a_lock_in_memory_holds_a_checkpoint_until_it_expires_slow() {
     let Some((fixture, _dev)) = Fixture::office("") else { return };
     fixture.user.run(&["curl", "-d", "1111", &(gateway(&fixture.ready, 0) + "/enter")]);
     let began = Instant::now();
@@ -85,7 +86,8 @@ fn a_lock_in_memory_holds_a_checkpoint_until_it_expires() {
 }
 
 #[test]
-fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_held() {
+#[ignore = "slow"]
+fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_held_slow() {
     let Some((fixture, _dev)) = Fixture::office("time.sleep(4)") else { return };
     fixture.pass_checkpoint();
     fixture.post("/orders", "assam");

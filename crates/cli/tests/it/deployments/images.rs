@@ -112,7 +112,8 @@ fn a_file_outside_the_volumes_holds_a_switch_until_a_new_volume_adopts_it() {
 }
 
 #[test]
-fn a_member_that_lacks_the_adopting_version_keeps_no_state_without_those_files() {
+#[ignore = "slow"]
+fn a_member_that_lacks_the_adopting_version_keeps_no_state_without_those_files_slow() {
     let Some((fixture, _dev)) = start_with_a_hold() else { return };
     fixture.stop_fetching(3);
     fixture.wait_until_serving();

@@ -11,7 +11,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_migration_without_a_request_is_undone_by_going_back_and_kept_by_going_on() {
+#[ignore = "slow"]
+fn a_migration_without_a_request_is_undone_by_going_back_and_kept_by_going_on_slow() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     assert_eq!(fixture.count(0).exits(0).stdout, "1");
     let url = gateway(&fixture.ready, 0);

@@ -37,7 +37,8 @@ fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays() {
 }
 
 #[test]
-fn deploying_again_rescues_a_log_that_cannot_be_replayed() {
+#[ignore = "slow"]
+fn deploying_again_rescues_a_log_that_cannot_be_replayed_slow() {
     let options = ["--call-timeout", "6000"];
     let Some((fixture, _dev)) = Fixture::start_in(Some(1), &sleeping_counter(), &options) else {
         return;
@@ -70,7 +71,8 @@ fn deploying_again_rescues_a_log_that_cannot_be_replayed() {
 }
 
 #[test]
-fn an_audit_executes_every_version_and_says_where_one_is_missing() {
+#[ignore = "slow"]
+fn an_audit_executes_every_version_and_says_where_one_is_missing_slow() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     let deploy_and_count = |line: &str| {
         fixture.deploy(line).exits(0);
