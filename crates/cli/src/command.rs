@@ -31,7 +31,6 @@ mod proxy;
 mod receipt;
 mod recover;
 mod restore;
-mod run_program;
 mod session;
 mod sim;
 mod snapshot;
@@ -139,9 +138,6 @@ pub(crate) enum Command {
     /// Run the trusted counter of a replica
     #[command(hide = true)]
     Counter(counter::Counter),
-    /// Run the program of a replica's instance
-    #[command(hide = true)]
-    RunProgram(run_program::RunProgram),
     /// Print the version, and with --verbose the build details
     Version(version::Version),
 }
@@ -201,7 +197,6 @@ impl Command {
             Self::Man(command) => command.run(program, console),
             Self::Sequencer(command) => command.run_sequencer(program, console),
             Self::Counter(command) => command.run(console),
-            Self::RunProgram(command) => command.run(console),
             Self::Version(command) => command.run(program, console),
         }
     }

@@ -71,6 +71,11 @@ impl Program {
     /// Runs the command that the process's arguments select, and returns its exit code.
     #[must_use]
     pub fn run(self) -> ExitCode {
+        #[cfg(target_os = "linux")]
+        if let Some(failure) = run_as_sandbox_process() {
+            Console::new(OutputFormat::Text).failure(&failure);
+            return failure.exit.into();
+        }
         let matches = self.arguments().try_get_matches();
         let parsed = matches.and_then(|given| Ok((Arguments::from_arg_matches(&given)?, given)));
         let (arguments, given) = match parsed {
@@ -183,6 +188,20 @@ impl Program {
             arguments.mut_subcommand(name, |it| it.mut_arg("service", |service| service.help(help)))
         })
     }
+}
+
+/// If a replica has started this process for its program's sandbox, takes that role and returns
+/// only on failure. Each start of a program has four such processes, and building the parser would
+/// cost more than most of them do otherwise.
+#[cfg(target_os = "linux")]
+fn run_as_sandbox_process() -> Option<Failure> {
+    use quorate_host::program::{GUARD_COMMAND, run_program};
+    let mut arguments = std::env::args_os().skip(1);
+    if arguments.next()? != GUARD_COMMAND {
+        return None;
+    }
+    let Err(reason) = run_program(&arguments.next()?.to_string_lossy());
+    Some(Failure::failed("program-start", reason))
 }
 
 /// Prints a usage error, or the help or version. The latter two are results, so they must not be

@@ -7,7 +7,7 @@
 //! | [`child`] | runs child processes, and decides when they restart |
 //! | [`signals`] | waits for the signals that stop a process |
 //! | [`files`] | writes files that are complete or absent, also after a power loss |
-//! | [`sockets`] | asks the kernel whose process has opened a connection |
+//! | [`sockets`] | asks the kernel which sockets listen, and whose process has opened a connection |
 //! | [`clock`] | reads the wall clock |
 //! | [`metrics`] | writes metrics in Prometheus's text format |
 //! | `ptrace` | restarts a traced thread; the only `unsafe` code |

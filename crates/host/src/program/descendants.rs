@@ -20,6 +20,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     os::fd::AsFd as _,
+    path::Path,
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -29,6 +30,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest pause between two rounds of kills.
 const KILL_PAUSE_MS: u8 = 1;
+
+/// Not every kernel lists a thread's children.
+const OWN_CHILDREN: &str = "/proc/thread-self/children";
 
 /// How many consecutive samples must be idle. One sample can miss work that moves between threads.
 pub(super) const IDLE_SAMPLES: u32 = 5;
@@ -124,6 +128,27 @@ pub(super) fn is_busy(process: i32) -> bool {
     })
 }
 
+/// Returns whether a process or one of its descendants [is busy](is_busy).
+///
+/// This is asked many times per second, so it does not visit the machine's other processes. The
+/// kernel's lists of children can omit one while another exits, so no single answer may decide.
+pub(super) fn is_tree_busy(root: i32) -> bool {
+    if !Path::new(OWN_CHILDREN).exists() {
+        return process_tree(root).into_iter().any(is_busy);
+    }
+    let mut unvisited = vec![root];
+    while let Some(process) = unvisited.pop() {
+        if is_busy(process) {
+            return true;
+        }
+        for thread in ids_in(&format!("/proc/{process}/task")) {
+            let path = format!("/proc/{process}/task/{thread}/children");
+            unvisited.extend(read_ids(&path).unwrap_or_default());
+        }
+    }
+    false
+}
+
 /// A process whose first thread has exited is shown as a zombie too, so its threads are counted.
 pub(super) fn has_ended(id: i32) -> bool {
     let column = |column| stat_word(&format!("/proc/{id}/stat"), column);
@@ -179,10 +204,13 @@ pub(super) fn ids_in(folder: &str) -> impl Iterator<Item = i32> + use<> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
+fn read_ids(path: &str) -> io::Result<Vec<i32>> {
+    Ok(fs::read_to_string(path)?.split_whitespace().filter_map(|id| id.parse().ok()).collect())
+}
+
 pub(super) fn children() -> Vec<i32> {
-    // This process has one thread. Not every kernel lists a thread's children.
-    if let Ok(list) = fs::read_to_string("/proc/thread-self/children") {
-        return list.split_whitespace().filter_map(|id| id.parse().ok()).collect();
-    }
-    ids_in("/proc").filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
+    // This process has one thread.
+    read_ids(OWN_CHILDREN).unwrap_or_else(|_| {
+        ids_in("/proc").filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
+    })
 }

@@ -22,10 +22,11 @@ use quorate_system::{
 use quorate_types::{Digest, Wire as _};
 use std::{
     cell::OnceCell,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Read as _},
     os::unix::fs::MetadataExt as _,
+    path::PathBuf,
     sync::{
         Mutex,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
@@ -39,6 +40,9 @@ use tracing::{debug, warn};
 const CHANGED_FILE: &str = "system-changed";
 
 const PERIOD: Duration = Duration::from_millis(500);
+
+/// From this size on, the process remembers a file's hash. A machine has few such files.
+const LARGE_BYTES: u64 = 1 << 20;
 
 /// How many paths a warning names.
 const NAMED_MAX: usize = 5;
@@ -86,7 +90,15 @@ impl Machine {
         if !is_stored || !access.shows(&real) {
             return None;
         }
-        Some(Sighting { hash: Some(hash_file(&real).ok()?), stamp })
+        if metadata.len() < LARGE_BYTES {
+            return Some(Sighting { hash: Some(hash_file(&real).ok()?), stamp });
+        }
+        // Each version has its own record, but most of them run the same interpreter.
+        static LARGE: Mutex<BTreeMap<PathBuf, Sighting>> = Mutex::new(BTreeMap::new());
+        let known = locked(&LARGE).get(&real).copied().filter(|known| known.stamp == stamp);
+        let now = known.or_else(|| Some(Sighting { hash: Some(hash_file(&real).ok()?), stamp }))?;
+        locked(&LARGE).insert(real, now);
+        Some(now)
     }
 }
 
@@ -172,7 +184,23 @@ impl ProgramVersions {
 mod tests {
     use super::*;
     use crate::program::states::tests::Fixture;
-    use std::path::PathBuf;
+
+    #[test]
+    fn a_large_file_is_hashed_again_once_it_has_changed() {
+        let fixture = Fixture::new(&[]);
+        let folder = tempfile::tempdir().unwrap();
+        let [library, update] = ["library", "update"].map(|name| folder.path().join(name));
+        let mut plan = fixture.plan.clone();
+        plan.exceptions.open.push(folder.path().to_owned());
+        let machine = Machine { plan, access: OnceCell::new() };
+        for byte in [1, 2] {
+            fs::write(&update, vec![byte; 1 << 20]).and(fs::rename(&update, &library)).unwrap();
+            for _version in 0..2 {
+                let seen = machine.look(library.to_str().unwrap(), Sighting::default()).unwrap();
+                assert_eq!(seen.hash, hash_file(&library).ok());
+            }
+        }
+    }
 
     #[test]
     fn a_closed_file_is_never_hashed_and_a_public_warning_names_no_path() {

@@ -3,7 +3,7 @@
 //! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
 //! instances get that signal just after the same request, so several could lose the same write.
 
-use crate::program::descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, is_busy, process_tree};
+use crate::program::descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, is_tree_busy};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -22,7 +22,7 @@ async fn wait_for_samples(root: u32, samples: u32, limit: Duration) -> bool {
     let mut idle = 0;
     while idle < samples && Instant::now() < deadline {
         sleep(SAMPLE_PERIOD.min(limit / 100)).await;
-        idle = if process_tree(root.cast_signed()).into_iter().any(is_busy) { 0 } else { idle + 1 };
+        idle = if is_tree_busy(root.cast_signed()) { 0 } else { idle + 1 };
     }
     idle == samples
 }
@@ -30,7 +30,10 @@ async fn wait_for_samples(root: u32, samples: u32, limit: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::descendants::is_busy;
     use quorate_system::Child;
+    use rustix::process::{Pid, Signal, kill_process_group};
+    use std::{io::Read as _, os::unix::process::CommandExt as _, process::Stdio};
     use tokio::process::Command;
 
     /// Runs a script in a child of a sleeping shell. Returns whether it had made `done` in time.
@@ -48,6 +51,25 @@ mod tests {
     async fn the_wait_lasts_until_a_busy_descendant_has_written_its_file() {
         let work = "i=0; while [ $i -lt 200000 ]; do i=$((i + 1)); done";
         assert!(is_done_after_waiting(work, Duration::from_secs(120)).await);
+    }
+
+    #[test]
+    fn a_process_is_busy_while_the_child_of_any_of_its_threads_is() {
+        // The shell that a waiting thread has started spins.
+        let script = "import subprocess, threading
+threading.Thread(target=subprocess.run, args=[['sh', '-c', 'echo; while :; do :; done']]).start()";
+        let mut command = std::process::Command::new("python3");
+        command.args(["-c", script]).stdout(Stdio::piped()).process_group(0);
+        let mut parent = command.spawn().unwrap();
+        parent.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let id = parent.id().cast_signed();
+        while is_busy(id) {
+            std::thread::sleep(SAMPLE_PERIOD);
+        }
+        let is_found = is_tree_busy(id);
+        kill_process_group(Pid::from_raw(id).unwrap(), Signal::KILL).unwrap();
+        parent.wait().unwrap();
+        assert!(is_found);
     }
 
     #[tokio::test]

@@ -6,10 +6,7 @@
 
 use crate::{
     listener::Listener,
-    program::{
-        descendants::{is_busy, process_tree},
-        notices::MissingPorts,
-    },
+    program::{descendants::is_tree_busy, notices::MissingPorts},
 };
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::Instant;
@@ -80,8 +77,8 @@ pub(super) struct RestClock {
 impl RestClock {
     /// Returns the time so far. Only the time between two looks that find rest counts.
     pub(super) fn look(&mut self, guards: &[u32]) -> Duration {
-        let mut processes = guards.iter().flat_map(|guard| process_tree(guard.cast_signed()));
-        let rest = (!processes.any(is_busy)).then(Instant::now);
+        let is_busy = guards.iter().any(|guard| is_tree_busy(guard.cast_signed()));
+        let rest = (!is_busy).then(Instant::now);
         if let Some((earlier, later)) = self.last_rest.zip(rest) {
             self.total += later - earlier;
         }

@@ -18,14 +18,14 @@ const SPACE_BYTES: usize = rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX));
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// The holder's first message: the namespaces by position, or why the machine refuses them. It
-/// brings the tables of each in that order, and then descriptors that only have to stay open.
+/// brings each one's source of listeners, and then descriptors that only have to stay open.
 pub(super) type Report = Result<Vec<NamespaceReport>, String>;
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct NamespaceReport {
     /// The holder's descriptor for it.
     pub(super) descriptor: RawFd,
-    pub(super) tables: usize,
+    pub(super) source_descriptors: usize,
 }
 
 /// Asks for TCP sockets. The holder returns it with those.

@@ -81,9 +81,10 @@ fn report(network: &Namespaces) -> io::Result<()> {
     let mut descriptors = Vec::new();
     let mut namespaces = Vec::new();
     for image in &network.images {
-        descriptors.extend(image.tables.0.iter().map(AsFd::as_fd));
+        let source = image.listeners.descriptors();
         let descriptor = image.file.as_raw_fd();
-        namespaces.push(NamespaceReport { descriptor, tables: image.tables.0.len() });
+        namespaces.push(NamespaceReport { descriptor, source_descriptors: source.len() });
+        descriptors.extend(source);
     }
     descriptors.extend(network.hub.iter().map(AsFd::as_fd));
     let servers = network.images.iter().flat_map(|image| &image.name_server);

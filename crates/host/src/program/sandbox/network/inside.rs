@@ -1,19 +1,15 @@
-//! The replica's way into a network: sockets from the program's namespace, and each one's tables.
+//! The replica's way into a network: sockets from the program's namespace, and who listens.
 
 use super::{
     NetworkPlace, NetworkPlan,
     channel::{self, Family, Report},
 };
-use crate::{
-    listener::{Listener, SocketTables},
-    program::subnet::Position,
-};
-use quorate_system::locked;
+use crate::{listener::Listener, program::subnet::Position};
+use quorate_system::{locked, sockets::ListenerSource};
 use rustix::net::sockopt;
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
-    fs::File,
     io,
     net::{IpAddr, SocketAddr},
     os::fd::{OwnedFd, RawFd},
@@ -29,8 +25,8 @@ use tokio::{
 pub(crate) struct Inside {
     plan: NetworkPlan,
     holder: u32,
-    /// By position: the holder's descriptor for each namespace, and its tables.
-    namespaces: Vec<(RawFd, Mutex<SocketTables>)>,
+    /// By position: the holder's descriptor for each namespace, and the source of its listeners.
+    namespaces: Vec<(RawFd, Mutex<ListenerSource>)>,
     stock: tokio::sync::Mutex<Stock>,
     _kept_open: Vec<OwnedFd>,
 }
@@ -83,17 +79,18 @@ impl Inside {
         let mut descriptors = descriptors.into_iter();
         let mut namespaces = Vec::new();
         for report in reports {
-            let tables = Vec::from_iter(descriptors.by_ref().take(report.tables).map(File::from));
-            if tables.len() < report.tables {
+            let source = Vec::from_iter(descriptors.by_ref().take(report.source_descriptors));
+            if source.len() < report.source_descriptors {
                 return Err(io::Error::other("this process may open no further files"));
             }
-            namespaces.push((report.descriptor, Mutex::new(SocketTables(tables))));
+            let source = ListenerSource::from_descriptors(source);
+            namespaces.push((report.descriptor, Mutex::new(source)));
         }
         let stock = Stock { channel, sockets: BTreeMap::new() }.into();
         Ok(Ok(Self { plan, holder, namespaces, stock, _kept_open: descriptors.collect() }))
     }
 
-    fn namespace(&self, position: Position) -> Option<&(RawFd, Mutex<SocketTables>)> {
+    fn namespace(&self, position: Position) -> Option<&(RawFd, Mutex<ListenerSource>)> {
         match self.plan {
             NetworkPlan::Own(_) => self.namespaces.get(usize::from(position.0)),
             NetworkPlan::Shared { .. } => self.namespaces.first(),
@@ -101,7 +98,7 @@ impl Inside {
     }
 
     pub(crate) fn place(&self, position: Position) -> io::Result<NetworkPlace> {
-        let (descriptor, _tables) = self.namespace(position).ok_or(io::ErrorKind::NotFound)?;
+        let (descriptor, _source) = self.namespace(position).ok_or(io::ErrorKind::NotFound)?;
         let own = match &self.plan {
             NetworkPlan::Own(subnet) => Some((subnet.clone(), position)),
             NetworkPlan::Shared { .. } => None,
@@ -111,8 +108,10 @@ impl Inside {
 
     /// Returns the TCP listeners in an image's namespace.
     pub(crate) fn listeners(&self, position: Position) -> Vec<Listener> {
-        let tables = self.namespace(position).map(|(_descriptor, tables)| locked(tables));
-        tables.map(|tables| tables.listeners()).unwrap_or_default()
+        let Some((_descriptor, source)) = self.namespace(position) else { return Vec::new() };
+        let sockets = locked(source).listeners();
+        // Not every member's kernel tells the device, and all must wait for the same listeners.
+        sockets.into_iter().map(|socket| Listener { device: None, ..socket.into() }).collect()
     }
 
     /// Connects from the program's namespace, with the address `source` if there is one.

@@ -6,13 +6,13 @@ use super::{
     links::{Device, Links},
 };
 use crate::{
-    listener::{LOOPBACK_DEVICE, SocketTables},
+    listener::LOOPBACK_DEVICE,
     program::subnet::{
         BRIDGE_PEER, BRIDGE_PEER_V6, DEVICE, EPHEMERAL_PORTS, MTU, MailServer, NAME_SERVER,
         PREFIX_BITS, Position, Subnet,
     },
 };
-use quorate_system::files::ignore_not_found;
+use quorate_system::{files::ignore_not_found, sockets::ListenerSource};
 use rustix::{
     net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt},
     thread::UnshareFlags,
@@ -42,7 +42,7 @@ pub(in crate::program::sandbox) struct Namespaces {
 /// The namespace of one image.
 pub(super) struct Namespace {
     pub(super) file: File,
-    pub(super) tables: SocketTables,
+    pub(super) listeners: ListenerSource,
     pub(super) name_server: Option<UdpSocket>,
     pub(super) mail_listeners: Vec<TcpListener>,
     links: Links,
@@ -105,7 +105,7 @@ impl Namespace {
         links.raise(LOOPBACK_DEVICE).map_err(context("its loopback"))?;
         Ok(Self {
             file,
-            tables: SocketTables::open()?,
+            listeners: ListenerSource::open()?,
             name_server: None,
             mail_listeners: Vec::new(),
             links,
