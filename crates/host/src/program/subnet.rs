@@ -54,7 +54,8 @@
 //! - the ports that the kernel chooses, for clients and for UDP, and all other settings under
 //!   `/proc/sys/net`;
 //! - tunnel devices such as `tunl0` and `sit0`, which a kernel with those modules puts into each
-//!   namespace. They are down, but netlink and `/proc/net` list them.
+//!   namespace. They are down, but netlink and `/proc/net` list them;
+//! - the holder's own sockets, which `/proc/net` lists and counts.
 
 use serde::{Deserialize, Serialize};
 use std::{

@@ -109,11 +109,10 @@ impl Thread {
             None => File::open(format!("/proc/{}/task/{}/{}", self.process, self.id, page.name()))?,
         };
         bytes.clear();
+        let mut part = [0; PAGE_BYTES];
         loop {
-            let start = bytes.len();
-            bytes.resize(start + PAGE_BYTES, 0);
-            let count = file.read_at(&mut bytes[start..], start as u64)?;
-            bytes.truncate(start + count);
+            let count = file.read_at(&mut part, bytes.len() as u64)?;
+            bytes.extend_from_slice(&part[..count]);
             // Only the list of children can take several reads.
             if count == 0 || !matches!(page, Page::Children) {
                 break;

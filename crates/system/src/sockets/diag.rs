@@ -30,11 +30,12 @@ pub(super) fn list(
     selection: Selection,
     port: Option<u16>,
 ) -> io::Result<Vec<Socket>> {
+    // An earlier call that failed may have left a part of its response.
+    while recv(kernel, &mut [0], RecvFlags::empty()).is_ok() {}
     let mut found = Vec::new();
     for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
         let ends = [port.unwrap_or(0), 0].map(|port| SocketAddr::new(any, port));
         send(kernel, &request(REQUEST_AND_DUMP, selection, ends), SendFlags::empty())?;
-        // The kernel ends the response. What remained unread would spoil the next one.
         while !receive(kernel, &mut found)? {}
     }
     Ok(found)
@@ -117,4 +118,28 @@ fn parse_socket(message: &[u8]) -> Option<Socket> {
         user: number(64)?,
         inode: number(68)?.into(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn a_response_that_was_left_unread_does_not_spoil_the_next() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let kernel = open().unwrap();
+        let earlier = request(
+            REQUEST_AND_DUMP,
+            Selection::TCP_LISTENERS,
+            [address, SocketAddr::new(address.ip(), 0)],
+        );
+        send(&kernel, &earlier, SendFlags::empty()).unwrap();
+        let later = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = later.local_addr().unwrap();
+        let found = list(&kernel, Selection::TCP_LISTENERS, Some(address.port())).unwrap();
+        assert!(found.iter().all(|socket| socket.local.port() == address.port()));
+        assert!(found.iter().any(|socket| socket.local == address));
+    }
 }

@@ -16,18 +16,24 @@ pub struct Selection {
     pub(super) protocol: u8,
     /// Each state as a bit.
     pub(super) states: u32,
-    /// The socket tables of IPv4 and IPv6.
+    /// The socket tables of IPv4 and IPv6. A service unit may hide the link `/proc/net`.
     tables: [&'static str; 2],
 }
 
 impl Selection {
     /// TCP sockets that listen.
-    pub const TCP_LISTENERS: Self =
-        Self { protocol: 6, states: 1 << 10, tables: ["/proc/net/tcp", "/proc/net/tcp6"] };
+    pub const TCP_LISTENERS: Self = Self {
+        protocol: 6,
+        states: 1 << 10,
+        tables: ["/proc/self/net/tcp", "/proc/self/net/tcp6"],
+    };
 
     /// UDP sockets that any peer may send to.
-    pub const UDP_LISTENERS: Self =
-        Self { protocol: 17, states: 1 << 7, tables: ["/proc/net/udp", "/proc/net/udp6"] };
+    pub const UDP_LISTENERS: Self = Self {
+        protocol: 17,
+        states: 1 << 7,
+        tables: ["/proc/self/net/udp", "/proc/self/net/udp6"],
+    };
 
     /// TCP connections that are established or closing, and can still have a descriptor.
     pub const CONNECTIONS: Self = Self {

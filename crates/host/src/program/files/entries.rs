@@ -93,10 +93,10 @@ pub(crate) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
 fn have_equal_bytes(one: &Path, other: &Path, length: u64) -> io::Result<bool> {
     const PART_BYTES: u64 = 64 << 10;
     let mut files = [File::open(one)?, File::open(other)?];
-    let mut parts = [Vec::new(), Vec::new()];
+    let mut parts = [(); 2].map(|()| vec![0; PART_BYTES.min(length) as usize]);
     for offset in (0..length).step_by(PART_BYTES as usize) {
         for (file, part) in files.iter_mut().zip(&mut parts) {
-            part.resize(PART_BYTES.min(length - offset) as usize, 0);
+            part.truncate(PART_BYTES.min(length - offset) as usize);
             file.read_exact(part)?;
         }
         if parts[0] != parts[1] {

@@ -78,7 +78,7 @@ impl Links {
         let message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
         message.emit(&mut bytes).map_err(io::Error::other)?;
         send(&self.0, &bytes, SendFlags::empty())?;
-        bytes.resize(RESPONSE_BYTES_MAX, 0);
+        let mut bytes = vec![0; RESPONSE_BYTES_MAX];
         let (length, _) = recv(&self.0, &mut bytes[..], RecvFlags::empty())?;
         match NetlinkMessage::deserialize(&bytes[..length]).map_err(io::Error::other)?.payload {
             NetlinkPayload::Error(error) if !error.is_ack() => Err(error.to_io()),
