@@ -155,10 +155,13 @@ list_skips() { sed -n 's/^skipped tests: /left out: /p' "$1" | sort -u; }
 
 # Imitates an older kernel that forbids user namespaces. Only `cli` and `host` run programs.
 stage_limited() {
-    QUORATE_SANDBOX_LIMIT=landlock=2,no-namespaces \
-        cargo test --workspace --no-fail-fast --test it --test programs \
-        --config "target.'cfg(unix)'.runner='$PWD/.ci/with-programs'" 2>&1 |
-        tee "$LOGS/limited-passed.log"
+    export QUORATE_SANDBOX_LIMIT=landlock=2,no-namespaces
+    local run=(cargo test --workspace --no-fail-fast --test it
+        --config "target.'cfg(unix)'.runner='$PWD/.ci/with-programs'")
+    "${run[@]}" --test programs 2>&1 | tee "$LOGS/limited-passed.log"
+    # These are the slow tests that are about programs.
+    "${run[@]}" -- --ignored deployments:: doctor:: programs:: reads:: 2>&1 |
+        tee -a "$LOGS/limited-passed.log"
     list_skips "$LOGS/limited-passed.log"
     executed "$(count_passed "$LOGS/limited-passed.log")" "tests passed with a limited sandbox"
 }

@@ -235,7 +235,8 @@ fn a_version_that_does_not_start_is_reported_and_the_old_one_can_be_redeployed()
 }
 
 #[test]
-fn an_acceptance_outwaits_a_program_that_is_busy_for_longer_than_clients_wait() {
+#[ignore = "slow"]
+fn an_acceptance_outwaits_a_program_that_is_busy_for_longer_than_clients_wait_slow() {
     let slow = COUNTER.replace("text = read", "import time; time.sleep(13); text = read");
     let Some((fixture, _dev)) = Fixture::start_with(&slow, &["--call-timeout", "60000"]) else {
         return;
@@ -252,7 +253,8 @@ fn an_acceptance_outwaits_a_program_that_is_busy_for_longer_than_clients_wait() 
 }
 
 #[test]
-fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_deployed() {
+#[ignore = "slow"]
+fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_deployed_slow() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     for count in 1..=3 {
         fixture.user.write("app/form", format!("{{}} by version {count}"));

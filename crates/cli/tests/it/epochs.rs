@@ -243,7 +243,8 @@ fn all_members_of_a_program_are_replaced_while_a_client_writes_slow() {
 }
 
 #[test]
-fn mistakes_change_nothing_and_removed_keys_stop_counting() {
+#[ignore = "slow"]
+fn mistakes_change_nothing_and_removed_keys_stop_counting_slow() {
     let (user, port) = (User::new(), free_ports());
     user.line(&format!("init --dir cluster --engine dqpbft --port {port}")).exits(0);
     // Thieves take all keys, and will later run the first epoch again.

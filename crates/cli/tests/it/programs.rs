@@ -282,7 +282,8 @@ fn survives(edition: u8, harmful: &[&str]) {
 }
 
 #[test]
-fn the_doctor_starts_a_program_as_replicas_do() {
+#[ignore = "slow"]
+fn the_doctor_starts_a_program_as_replicas_do_slow() {
     let user = User::new();
     fs::create_dir(user.home.path().join("shop")).unwrap();
     user.write("shop/shop.py", SHOP);

@@ -185,7 +185,8 @@ fn a_program_with_several_workers_passes_the_doctor_serves_reads_and_replays() {
 }
 
 #[test]
-fn the_doctor_warns_of_workers_that_keep_state_in_memory() {
+#[ignore = "slow"]
+fn the_doctor_warns_of_workers_that_keep_state_in_memory_slow() {
     let (user, run) = (User::new(), run_line());
     std::fs::create_dir(user.path("shop")).unwrap();
     let counting = WORKERS.replace("SECRET = ", "SEEN = []\nSECRET = ");

@@ -153,7 +153,8 @@ fn a_quorum_of_organisations_accepts_differing_clocks_in_a_chain_of_the_last_rel
 }
 
 #[test]
-fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() {
+#[ignore = "slow"]
+fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt_slow() {
     let (user, Some(line)) = (User::new(), run_line()) else { return };
     fs::create_dir(user.home.path().join("app")).unwrap();
     user.write("app/counter.py", COUNTER);

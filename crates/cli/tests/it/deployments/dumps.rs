@@ -38,7 +38,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_signed() {
+#[ignore = "slow"]
+fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_signed_slow() {
     let Some((fixture, _dev)) = Fixture::shop_from(&noisy_shop(), &[]) else { return };
     let failing = "[ $1 = save ] || { echo no such table; exit 1; }";
     let refusal = fixture.deploy_script(failing, &[]).fails(1, "deploy-not-starting").stderr;
@@ -164,6 +165,7 @@ fn a_dump_that_fails_at_two_of_three_running_members_is_given_up_slow() {
 }
 
 #[test]
-fn a_dump_that_fails_at_all_members_is_given_up_and_held_until_its_cause_is_gone() {
+#[ignore = "slow"]
+fn a_dump_that_fails_at_all_members_is_given_up_and_held_until_its_cause_is_gone_slow() {
     fail_a_checkpoints_dump("load", "0-3", None);
 }

@@ -54,7 +54,8 @@ fn kill_databases(dev: &Dev) {
 }
 
 #[test]
-fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
+#[ignore = "slow"]
+fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client_slow() {
     let Some((fixture, dev)) = Fixture::start() else { return };
     if !fixture.has("trace") || !fixture.has("namespaces") {
         return;
@@ -103,7 +104,8 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client() {
 }
 
 #[test]
-fn a_raise_is_refused_while_the_program_calls_its_database_at_localhost() {
+#[ignore = "slow"]
+fn a_raise_is_refused_while_the_program_calls_its_database_at_localhost_slow() {
     let Some((fixture, _dev)) = Fixture::start_in(Some(4), super::COUNTER, &[]) else { return };
     if !fixture.has("trace") || !fixture.has("namespaces") {
         return;

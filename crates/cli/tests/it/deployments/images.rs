@@ -91,7 +91,8 @@ fn start_with_a_hold() -> Option<(Fixture, Dev)> {
 const ADVICE: &str = "--edition 5 --volume /srv";
 
 #[test]
-fn a_file_outside_the_volumes_holds_a_switch_until_a_new_volume_adopts_it() {
+#[ignore = "slow"]
+fn a_file_outside_the_volumes_holds_a_switch_until_a_new_volume_adopts_it_slow() {
     let Some((fixture, _dev)) = start_with_a_hold() else { return };
     let url = gateway(&fixture.ready, 0);
     let deploy =

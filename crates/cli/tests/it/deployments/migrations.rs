@@ -52,7 +52,8 @@ fn a_refused_deployment_does_not_make_a_migration_permanent() {
 }
 
 #[test]
-fn a_version_that_does_not_start_is_replaced_but_one_that_is_only_silent_is_not() {
+#[ignore = "slow"]
+fn a_version_that_does_not_start_is_replaced_but_one_that_is_only_silent_is_not_slow() {
     let silent = "    def do_HEAD(self):\n        sys.exit(1)\n\n    def do_POST";
     let program = COUNTER.replace("    def do_POST", silent);
     let Some((fixture, _dev)) = Fixture::start_with(&program, &[]) else { return };

@@ -54,7 +54,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_program_that_leaks_until_it_hangs_comes_back_with_its_orders() {
+#[ignore = "slow"]
+fn a_program_that_leaks_until_it_hangs_comes_back_with_its_orders_slow() {
     let options = ["--checkpoint-entries=10000", "--call-timeout=2000"];
     let Some((fixture, _dev)) = worn_out_shop("time.sleep(600)", &options, &[]) else { return };
     fixture.wait_for_outage();
@@ -76,7 +77,8 @@ fn a_restart_that_would_drop_a_cart_is_held_and_the_log_still_replays() {
 }
 
 #[test]
-fn without_checkpoints_the_operators_restart_the_program() {
+#[ignore = "slow"]
+fn without_checkpoints_the_operators_restart_the_program_slow() {
     let options = ["--checkpoint-entries=0"];
     let Some((fixture, _dev)) = worn_out_shop("os._exit(1)", &options, &[]) else { return };
     fixture.wait_for_outage();

@@ -109,7 +109,8 @@ fn an_audit_executes_every_version_and_says_where_one_is_missing_slow() {
 }
 
 #[test]
-fn an_audit_that_lacks_an_earlier_version_skips_only_that_one() {
+#[ignore = "slow"]
+fn an_audit_that_lacks_an_earlier_version_skips_only_that_one_slow() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     // The first request reads this file, which belongs to the machine.
     fs::create_dir(fixture.user.path("machine")).unwrap();
@@ -140,7 +141,8 @@ fn an_audit_that_lacks_an_earlier_version_skips_only_that_one() {
 }
 
 #[test]
-fn a_version_drops_a_header_that_earlier_entries_keep() {
+#[ignore = "slow"]
+fn a_version_drops_a_header_that_earlier_entries_keep_slow() {
     let header = "self.send_header('X-By', sys.argv[-1][:-5] or 'all'); self.end_headers()";
     let Some((fixture, _dev)) =
         Fixture::start_with(&COUNTER.replace("self.end_headers()", header), &[])
@@ -166,7 +168,8 @@ fn a_version_drops_a_header_that_earlier_entries_keep() {
 }
 
 #[test]
-fn a_checkpoint_on_demand_needs_two_operators_and_leaves_their_acceptances() {
+#[ignore = "slow"]
+fn a_checkpoint_on_demand_needs_two_operators_and_leaves_their_acceptances_slow() {
     let options = ["--checkpoint-entries", "10000"];
     let Some((fixture, _dev)) = Fixture::start_with(COUNTER, &options) else { return };
     let again = |operator: usize, ticket: &str| {

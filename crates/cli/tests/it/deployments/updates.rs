@@ -56,7 +56,8 @@ const PACK: &str = r#"
     for zone in 7 6; do echo $zone >root/etc/link; tar -C root -cf $zone.tar .; done"#;
 
 #[test]
-fn a_chain_adopts_a_root_and_each_request_keeps_the_root_that_executed_it() {
+#[ignore = "slow"]
+fn a_chain_adopts_a_root_and_each_request_keeps_the_root_that_executed_it_slow() {
     let Some((fixture, _dev)) = Fixture::start_in(Some(1), super::COUNTER, &[]) else {
         return;
     };

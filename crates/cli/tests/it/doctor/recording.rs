@@ -73,7 +73,8 @@ fn a_secret_that_each_start_draws_withholds_checkpoints() {
 }
 
 #[test]
-fn a_kept_secret_gets_checkpoints_after_few_starts_unless_the_recording_is_void() {
+#[ignore = "slow"]
+fn a_kept_secret_gets_checkpoints_after_few_starts_unless_the_recording_is_void_slow() {
     let Some((user, run)) = prepare(include_str!("tickets.py")) else { return };
     let run = format!("KEEPS=yes {run}");
     assert!(record_upload(&user, &run).contains("--checkpoint-entries 10000"));

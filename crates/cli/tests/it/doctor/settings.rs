@@ -76,7 +76,8 @@ fn what_no_setting_removes_is_reported_with_the_settings_that_helped() {
 }
 
 #[test]
-fn a_program_whose_replay_differs_after_a_pause_gets_the_mechanism_timers() {
+#[ignore = "slow"]
+fn a_program_whose_replay_differs_after_a_pause_gets_the_mechanism_timers_slow() {
     if !crate::machine::require(&[Mechanism::Offline, Mechanism::Timers]) {
         return;
     }

@@ -30,7 +30,8 @@ fn check_versions(members: &Members, expected: &[&str]) {
 }
 
 #[test]
-fn deployments_under_load_change_no_receipt_even_if_the_leader_lacks_the_files() {
+#[ignore = "slow"]
+fn deployments_under_load_change_no_receipt_even_if_the_leader_lacks_the_files_slow() {
     let Some((mut members, line)) = Members::with_counter("50", "") else { return };
     members.under_load(&count(), |members| {
         roll_out(members, &SEQUENCERS, &line, "second");
