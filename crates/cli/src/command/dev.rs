@@ -6,6 +6,7 @@
 //! | [`report`] | the output |
 //! | [`cluster`] | starts, watches, restarts and stops the replicas |
 //! | [`process`] | the command line of a replica or a sequencer |
+//! | [`orphans`] | the programs that outlive those at a stop |
 //! | [`instances`] | the state of the replicas' service instances |
 //! | [`layer2`] | a sequencer and its standby, in front of the cluster |
 //! | [`sites`] | the options for sites |
@@ -16,6 +17,7 @@
 mod cluster;
 mod instances;
 mod layer2;
+mod orphans;
 mod probe;
 mod process;
 mod report;
@@ -203,8 +205,11 @@ impl Dev {
                 result = layer2.watch(console), if !sequencers.is_empty() => result,
                 () = print_ready(ready, &sequencers, console) => Ok(()),
             };
-            layer2.stop().await;
-            cluster.stop().await;
+            let stop = async {
+                layer2.stop().await;
+                cluster.stop().await;
+            };
+            orphans::wait_after(stop).await;
             result
         })?
     }

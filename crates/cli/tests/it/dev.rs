@@ -334,3 +334,27 @@ fn a_replica_that_lost_its_disk_rejoins_and_serves() {
     assert!(after < before + 64, "it rejoined again: {before} slots, then {after}");
     assert_eq!(dev.stop(), Some(0));
 }
+
+#[test]
+fn a_program_that_is_slow_to_exit_does_not_outlive_the_cluster() {
+    let Some(python) = crate::agreed::python() else { return };
+    let user = User::new();
+    let server = "import http.server, signal, sys
+signal.signal(signal.SIGTERM, lambda *_: None)
+address = ('127.0.0.1', int(sys.argv[1]))
+http.server.HTTPServer(address, http.server.SimpleHTTPRequestHandler).serve_forever()";
+    fs::create_dir(user.path("app")).and(fs::write(user.path("app/server.py"), server)).unwrap();
+    let base = free_ports().to_string();
+    let run = format!("{python} server.py {{port}}");
+    let options = ["--dir", "cluster", "--port", &base, "--run", &run, "--files", "app"];
+    let mut dev = Dev::start(&user, &options);
+    user.run(&["curl", &gateway(&dev.event("ready"), 0)]).exits(0);
+    // The processes that run a program hold this lock until it has ended.
+    let is_running = |i| {
+        let lock = fs::File::open(user.path(&format!("cluster/r{i}/data/program/lock")));
+        lock.is_ok_and(|lock| lock.try_lock().is_err())
+    };
+    assert!((0..4).any(is_running));
+    assert_eq!(dev.stop(), Some(0));
+    assert!(!(0..4).any(is_running));
+}
