@@ -789,7 +789,7 @@ stage_deploy() {
 # or `engines`, or that try every value of every byte. Run `cargo xtask slow` for those.
 stage_slow() {
     local skip=()
-    for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long; do
+    for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long_; do
         skip+=(--without "$name")
     done
     [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT
