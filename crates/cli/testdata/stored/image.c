@@ -5,6 +5,10 @@
 #include <asm/stat.h>
 #include <asm/unistd.h>
 
+#ifndef OUTSIDE_FILE
+#define OUTSIDE_FILE "/requests"
+#endif
+
 static char request[65536], body[65536], head[1024], *end;
 static const char *store, *secret;
 
@@ -62,10 +66,10 @@ static void add_stamp(const char *path) {
     add_file(path);
     add_file("/server");
     /* This file is outside the volume, so each checkpoint discards it. */
-    long outside = call(__NR_open, (long)"/requests", 02101, 0644);
+    long outside = call(__NR_open, (long)OUTSIDE_FILE, 02101, 0644);
     call(__NR_write, outside, (long)".", 1);
     call(__NR_close, outside, 0, 0);
-    add_file("/requests");
+    add_file(OUTSIDE_FILE);
 }
 
 /* Reads a request, and returns where its body begins. */

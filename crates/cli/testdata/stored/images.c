@@ -8,15 +8,17 @@
 #include "image.c"
 #undef run
 
-#define TICK_MS 30
-
 static unsigned long ticks, drawn_by_tick;
+
+/* compose.c changes these. */
+static long tick_ms = 30;
+static char store_address[16] = {2, 0, 0, 80, 127, 0, 0, 1};
+static void (*add_more_facts)(void);
 
 /* Reads the whole response of the store into `body`, and returns its length. */
 static long ask_store(long request_length) {
-    static const char address[16] = {2, 0, 0, 80, 127, 0, 0, 1};
     long server = call(__NR_socket, 2, 1, 0), length = 0, count;
-    if (call(__NR_connect, server, (long)address, 16)) call(__NR_exit, 1, 0, 0);
+    if (call(__NR_connect, server, (long)store_address, 16)) call(__NR_exit, 1, 0, 0);
     call(__NR_write, server, (long)request, request_length);
     while ((count = call(__NR_read, server, (long)body + length, sizeof body - length)) > 0) {
         length += count;
@@ -45,6 +47,7 @@ static void forward(long peer) {
     add_fact(call(__NR_getuid, 0, 0, 0));
     add_fact(call(__NR_getpid, 0, 0, 0));
     add_file("/data/served");
+    if (add_more_facts) add_more_facts();
     call(__NR_write, peer, (long)body, status_line);
     call(__NR_write, peer, (long)head, end - head);
     call(__NR_write, peer, (long)body + status_line, length - status_line);
@@ -61,7 +64,7 @@ static void run_front(void) {
     call(__NR_listen, listener, 16, 0);
     for (;;) {
         struct { int descriptor; short events, found; } readable = {listener, 1, 0};
-        if (call(__NR_poll, (long)&readable, 1, TICK_MS) == 0) {
+        if (call(__NR_poll, (long)&readable, 1, tick_ms) == 0) {
             ticks++;
             call(__NR_getrandom, (long)&drawn_by_tick, sizeof drawn_by_tick, 0);
             continue;
@@ -91,8 +94,10 @@ static void run_dump(const char *verb) {
     call(__NR_exit, length < 0, 0, 0);
 }
 
+#ifndef HAS_OWN_RUN
 __attribute__((used)) static void run(long *stack) {
     if (stack[0] == 1) run_store(stack);
     if (stack[0] == 2) run_front();
     run_dump((const char *)stack[3]);
 }
+#endif

@@ -15,16 +15,19 @@ use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    io::ErrorKind,
-    net::TcpListener,
+    io::{self, BufRead as _, BufReader, ErrorKind, Write as _},
+    net::{TcpListener, TcpStream},
     os::{
         linux::net::SocketAddrExt as _,
         unix::net::{SocketAddr, UnixDatagram},
     },
     path::Path,
     process::Command,
-    sync::Arc,
-    thread::sleep,
+    sync::{
+        Arc,
+        mpsc::{Receiver, channel},
+    },
+    thread::{self, sleep},
     time::Duration,
 };
 use tokio::{runtime::Runtime, task::JoinSet};
@@ -348,7 +351,7 @@ fn an_image_of_the_seventh_release_replays_with_its_volume_and_its_variables() {
     if !machine::require(&Mechanism::DEFAULT) {
         return;
     }
-    check_with_replay("image-0.7.0");
+    check_with_replay(&unpack("image-0.7.0"));
 }
 
 /// It has a further image and timers. Its log has a checkpoint, a dump and another checkpoint.
@@ -356,13 +359,53 @@ fn an_image_of_the_seventh_release_replays_with_its_volume_and_its_variables() {
 fn the_images_of_the_eighth_release_replay_with_their_dump_and_their_timers() {
     let mechanisms = [&Mechanism::DEFAULT[..], &[Mechanism::Settle, Mechanism::Timers]].concat();
     if machine::require(&mechanisms) {
-        check_with_replay("images-0.8.0");
+        check_with_replay(&unpack("images-0.8.0"));
     }
 }
 
-fn check_with_replay(name: &str) {
-    let cluster = unpack(name);
-    check_cluster(&cluster, &[]);
+/// Its worker has sent four mails. A replay writes the last of them again.
+#[test]
+fn a_compose_file_of_the_ninth_release_replays_and_sends_only_new_mail() {
+    let mechanisms = [&Mechanism::DEFAULT[..], &[Mechanism::Settle, Mechanism::Timers]].concat();
+    if !machine::require(&mechanisms) {
+        return;
+    }
+    let cluster = unpack("compose-0.9.0");
+    let recipients = start_relay("127.0.0.1:18549");
+    check_with_replay(&cluster);
+
+    let mut dev = Dev::start(&cluster.user, &["--dir", "cluster"]);
+    let url = gateway(&dev.event("ready"), 0);
+    cluster.user.line(&format!("curl --policy {POLICY} -X PUT -d new {url}/kv/mailn")).exits(0);
+    assert_eq!(recipients.recv_timeout(EVENT_TIMEOUT).unwrap(), "<n@tea.example>");
+    assert_eq!(dev.stop(), Some(0));
+    assert_eq!(recipients.try_recv().ok(), None);
+}
+
+/// Starts a mail server that takes every mail, and reports its recipients.
+fn start_relay(address: &str) -> Receiver<String> {
+    let listener = TcpListener::bind(address).unwrap();
+    let (sender, recipients) = channel();
+    let serve = move |mut client: &TcpStream| -> io::Result<()> {
+        client.write_all(b"220 relay\r\n")?;
+        let mut lines = BufReader::new(client).lines().map_while(Result::ok);
+        while let Some(line) = lines.next() {
+            if let Some(recipient) = line.strip_prefix("RCPT TO:") {
+                let _ = sender.send(recipient.to_owned());
+            } else if line == "DATA" {
+                client.write_all(b"354 go on\r\n")?;
+                lines.find(|line| line == ".");
+            }
+            client.write_all(b"250 ok\r\n")?;
+        }
+        Ok(())
+    };
+    thread::spawn(move || listener.incoming().flatten().for_each(|client| _ = serve(&client)));
+    recipients
+}
+
+fn check_with_replay(cluster: &Unpacked) {
+    check_cluster(cluster, &[]);
     let own = "--config cluster/r0/quorate.toml cluster/r0/data";
     let report = cluster.user.line(&format!("audit --output json --policy {POLICY} {own}"));
     let report = report.exits(0).json();
