@@ -1,4 +1,4 @@
-/* An image's entrypoint whose responses show what edition 4 lets a program notice.
+/* An image's entrypoint whose responses show what editions 4 and 5 let a program notice.
  *
  * It keeps its notes in /data/notes, so a response also shows the earlier starts and stops. */
 #define _GNU_SOURCE

@@ -4,6 +4,7 @@ mod answers;
 mod clock_file;
 mod containers;
 mod deaths;
+mod harness;
 mod image;
 mod network;
 mod reachable;
@@ -19,7 +20,6 @@ mod timers;
 mod tokens;
 mod traced;
 
-use libtest_mimic::{Arguments, Trial};
 use quorate_host::{
     ReplayProgram,
     agreed::{read_program_secret, save_program_secret},
@@ -103,6 +103,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     containers::a_fault_ends_process_1_and_only_the_machines_kill_is_blamed_on_it
     containers::a_link_leads_data_into_a_volume_and_a_file_guards_a_single_run
     recorded::an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint
+    recorded::an_image_of_edition_5_repeats_its_recorded_run_across_a_checkpoint
     runtimes::openssl_makes_equal_keys_that_never_repeat_from_edition_4_on
     runtimes::openssl_agrees_in_an_image_that_overwrites_its_preloads_from_edition_5_on
     clock_file::an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends
@@ -145,16 +146,7 @@ fn main() -> ExitCode {
         let Err(reason) = run_program(role);
         panic!("{reason}");
     }
-    let mut arguments = Arguments::from_args();
-    // Many of these tests have deadlines that a busy neighbour would break.
-    arguments.test_threads.get_or_insert(1);
-    let trial = |&(name, test): &(&str, fn())| {
-        Trial::test(name, move || {
-            test();
-            Ok(())
-        })
-    };
-    libtest_mimic::run(&arguments, TESTS.iter().map(trial).collect()).exit_code()
+    harness::run(&arguments, TESTS)
 }
 
 /// Returns a blocking connection. The caller may be inside a runtime.

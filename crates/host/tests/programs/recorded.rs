@@ -29,9 +29,17 @@ async fn call(program: &mut Program, address: &InstanceAddress, time: UnixMillis
 }
 
 pub(crate) fn an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint() {
+    check_run(4, include_str!("edition_4.txt"));
+}
+
+pub(crate) fn an_image_of_edition_5_repeats_its_recorded_run_across_a_checkpoint() {
+    check_run(5, include_str!("edition_5.txt"));
+}
+
+fn check_run(edition: u8, recorded: &str) {
     let Some(mut image) = TestImage::new("", &["edition_4"]) else { return };
     image.shell(FILES);
-    image.rules.edition = 4;
+    image.rules.edition = edition;
     image.owners = &[("data/shipped", "70:71"), ("etc/key", "0:72")];
     image.config["Entrypoint"] = json!(["/bin/edition_4"]);
     image.config["Volumes"] = json!({ "/data": {}, "/data/inner": {} });
@@ -52,5 +60,5 @@ pub(crate) fn an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint
     });
     let filled = image.site.path("data/versions/kept-19/work/.quorate-volumes");
     notes += &fs::read_to_string(filled).unwrap();
-    assert!(notes == include_str!("edition_4.txt"), "this run differs:\n{notes}");
+    assert!(notes == recorded, "this run differs:\n{notes}");
 }
