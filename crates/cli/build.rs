@@ -11,6 +11,11 @@ fn main() {
     let package = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     println!("cargo::rustc-env=QUORATE_COMMIT={}", describe_commit(&package));
     println!("cargo::rustc-env=QUORATE_OPT_LEVEL={}", env::var("OPT_LEVEL").unwrap_or_default());
+    // Tests start the binary many times per second, and each start would relocate its tables.
+    let is = |name, value| env::var(name).as_deref() == Ok(value);
+    if is("PROFILE", "debug") && is("TARGET", "x86_64-unknown-linux-gnu") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
 }
 
 /// Returns the commit, and where that information comes from.

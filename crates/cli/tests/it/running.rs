@@ -22,6 +22,12 @@ use std::{
 /// slow machine that also compiles.
 pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// Many conditions start `quorate`, and take processor time from the cluster that they wait for. So
+/// a wait pauses for this many times as long as its last look took, within these bounds.
+const PAUSE_FACTOR: u32 = 5;
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(400);
+
 /// The ports of stored clusters that cannot move, because their policy chains name them.
 pub(crate) const STORED_PORTS: Range<u16> = 18_500..19_000;
 
@@ -109,9 +115,13 @@ pub(crate) fn wait_for(what: &str, done: impl FnMut() -> bool) {
 /// Like [`wait_for`], for an event that may follow a pause of the product.
 pub(crate) fn wait_longer_for(what: &str, pause: Duration, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + pause + EVENT_TIMEOUT;
-    while !done() {
+    loop {
+        let began = Instant::now();
+        if done() {
+            return;
+        }
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        thread::sleep(Duration::from_millis(50));
+        thread::sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
