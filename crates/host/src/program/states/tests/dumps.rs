@@ -1,7 +1,7 @@
 //! Dumps a program's files without processes, and kills that before every change of a file.
 
 use super::{
-    killing::{Ended, kill_after, run_as_child, without_syncs},
+    killing::{Ended, each_without_syncs, kill_after, run_as_child, without_syncs},
     *,
 };
 use crate::program::{
@@ -295,8 +295,8 @@ fn stop_everywhere(step: &Step, bug: Option<StateBug>) -> Option<usize> {
 #[test]
 fn a_dump_survives_a_kill_before_every_change_of_a_file() {
     let (state, bytes) = without_syncs(dump_of_peer).unwrap();
-    for step in [Step::Start, Step::Commit, Step::Adopt(state, bytes), Step::Doubt, Step::GiveUp] {
-        let stops = without_syncs(|| stop_everywhere(&step, None)).unwrap();
+    let steps = [Step::Start, Step::Commit, Step::Adopt(state, bytes), Step::Doubt, Step::GiveUp];
+    for stops in each_without_syncs(&steps, |step| stop_everywhere(step, None)) {
         assert!(stops.is_none_or(|stops| stops >= 3), "only {stops:?} stops");
     }
     let bug = Some(StateBug::DumpCountsAtOnce);

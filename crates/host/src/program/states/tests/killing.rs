@@ -95,6 +95,20 @@ pub(super) fn without_syncs<T: Send>(test: impl FnOnce() -> T + Send) -> thread:
     })
 }
 
+/// Runs each case on such a thread of its own, because a case mostly waits.
+pub(super) fn each_without_syncs<C: Sync, T: Send>(
+    cases: &[C],
+    test: impl Fn(&C) -> T + Sync,
+) -> Vec<T> {
+    let run_all = || {
+        thread::scope(|scope| {
+            let running = Vec::from_iter(cases.iter().map(|case| scope.spawn(|| test(case))));
+            running.into_iter().map(|case| case.join().unwrap()).collect()
+        })
+    };
+    without_syncs(run_all).unwrap()
+}
+
 /// Runs a test of this binary, which must call [`run_as_child`], and gives it a job. Kills it once
 /// it has made this many changes, and is about to make another.
 ///

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::program::states::{
     bug::{StateBug, seed},
-    tests::killing::{Ended, kill_after, run_as_child, without_syncs},
+    tests::killing::{Ended, each_without_syncs, kill_after, run_as_child, without_syncs},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::path::Path;
@@ -182,8 +182,8 @@ fn a_member_survives_a_kill_before_every_change_of_a_file() {
     let [replica, sequencer, layer_replica, ..] = MEMBERS;
     let mut cases = Vec::from(STORIES.map(|story| (replica, story)));
     cases.extend([(sequencer, LATER_CHECKPOINT), (sequencer, FETCH), (layer_replica, UNUSED)]);
-    let count = || cases.iter().map(|(member, story)| stop_everywhere(*member, story, None)).sum();
-    let stops: usize = without_syncs(count).unwrap();
+    let stops = each_without_syncs(&cases, |(member, story)| stop_everywhere(*member, story, None));
+    let stops: usize = stops.into_iter().sum();
     println!("{stops} stops");
     assert!(stops >= 500, "only {stops} stops");
 }
