@@ -72,14 +72,14 @@ stage_form() {
 
 stage_build() {
     run_cargo test --locked --workspace --no-run
-    # Build xtask now, so that no compiler runs beside real processes.
-    cargo xtask help > /dev/null
+    # Build xtask now, so that no compiler runs beside real processes. Only --all calls it.
+    [ "${ALL:-no}" = no ] || cargo xtask help > /dev/null
     executed "$ARTIFACTS" "units built for the tests"
 }
 
-# Uses a separate target folder, so that it does not hold the lock of the tests' build.
+# It follows `build` in the same target folder, and so reuses its build scripts and macros.
 stage_lints() {
-    CARGO_TARGET_DIR=$LOGS/check run_cargo clippy --locked --workspace --all-targets -- -D warnings
+    run_cargo clippy --locked --workspace --all-targets -- -D warnings
     executed "$ARTIFACTS" "units without a warning"
 }
 
@@ -142,13 +142,48 @@ stage_scripts() {
     executed "$count" "sources with correct types, and all scripts linted"
 }
 
-stage_tests() {
+# Forbids skips, and makes each test print its time.
+prepare_tests() {
+    local host
     export QUORATE_SECOND_OPINIONS=required QUORATE_MECHANISMS=required
     ! has_postgres || export QUORATE_POSTGRES=required
+    host=$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)
+    export "CARGO_TARGET_${host}_RUNNER=$PWD/.ci/timed"
+}
+
+stage_tests() {
+    prepare_tests
     # This is the command that the README gives.
     cargo test --workspace 2>&1 | tee "$LOGS/passed.log"
     list_skips "$LOGS/passed.log"
     executed "$(count_passed "$LOGS/passed.log")" "tests passed"
+}
+
+list_ignored() {
+    cargo test --quiet --workspace --tests -- --list --ignored | sed -n 's/: test$//p' | LC_ALL=C sort
+}
+
+# run_ignored NAMES COMMAND..: runs these ignored tests. One harness takes only a single filter, so
+# this names all others.
+run_ignored() {
+    local others
+    mapfile -t others < <(list_ignored | grep -vxF "$1")
+    "${@:2}" -- --ignored --exact "${others[@]/#/--skip=}"
+}
+
+# Runs the long tests of the chosen parts. They are dealt in the order of their names, so each part
+# has some of every module.
+stage_rotation() {
+    local chosen passed
+    prepare_tests
+    chosen=$(list_ignored | grep '_long$' |
+        awk -v parts="$PARTS" -v count="$PART_COUNT" 'index(parts, NR % count + 1)')
+    run_ignored "$chosen" cargo test --workspace --tests --no-fail-fast 2>&1 |
+        tee "$LOGS/rotation-passed.log"
+    list_skips "$LOGS/rotation-passed.log"
+    passed=$(count_passed "$LOGS/rotation-passed.log")
+    [ "$passed" -eq "$(wc -l <<< "$chosen")" ]
+    executed "$passed" "long tests of part $PARTS passed"
 }
 
 list_skips() { sed -n 's/^skipped tests: /left out: /p' "$1" | sort -u; }
@@ -156,12 +191,12 @@ list_skips() { sed -n 's/^skipped tests: /left out: /p' "$1" | sort -u; }
 # Imitates an older kernel that forbids user namespaces. Only `cli` and `host` run programs.
 stage_limited() {
     export QUORATE_SANDBOX_LIMIT=landlock=2,no-namespaces
-    local run=(cargo test --workspace --no-fail-fast --test it
+    local chosen run=(cargo test --workspace --no-fail-fast --test it --test programs
         --config "target.'cfg(unix)'.runner='$PWD/.ci/with-programs'")
-    "${run[@]}" --test programs 2>&1 | tee "$LOGS/limited-passed.log"
-    # These are the slow tests that are about programs.
-    "${run[@]}" -- --ignored deployments:: doctor:: programs:: reads:: 2>&1 |
-        tee -a "$LOGS/limited-passed.log"
+    "${run[@]}" 2>&1 | tee "$LOGS/limited-passed.log"
+    # These are the long tests, and the other ignored ones that are about programs.
+    chosen=$(list_ignored | grep -E '_long$|(deployments|doctor|programs|reads)::')
+    run_ignored "$chosen" "${run[@]}" 2>&1 | tee -a "$LOGS/limited-passed.log"
     list_skips "$LOGS/limited-passed.log"
     executed "$(count_passed "$LOGS/limited-passed.log")" "tests passed with a limited sandbox"
 }

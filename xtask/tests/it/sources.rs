@@ -118,28 +118,33 @@ fn input_paths_of_the_engine_and_the_pipeline_do_not_panic() {
 }
 
 #[test]
-fn slow_tests_have_both_the_suffix_and_the_attribute() {
+fn slow_and_long_tests_have_both_the_suffix_and_the_attribute() {
     let mut violations = Vec::new();
     for source in sources().iter().filter(|source| !source.path.starts_with(RULES_DIR)) {
-        let mut marked = false;
+        let mut reason = "";
+        let mut is_test = false;
         for (index, line) in source.text.lines().map(str::trim).enumerate() {
             let location = format!("{}:{}: {line}", source.path, index + 1);
             if line.starts_with("#[ignore") {
-                marked = line == "#[ignore = \"slow\"]";
                 // Any other ignored test must say who runs it: another test, or a person.
-                if !line.starts_with("#[ignore = \"") {
-                    violations.push(location);
+                match line.strip_prefix("#[ignore = \"") {
+                    Some(rest) => reason = rest.trim_end_matches("\"]"),
+                    None => violations.push(location),
                 }
+            } else if line == "#[test]" || line.starts_with("#[tokio::test") {
+                is_test = true;
             } else if let Some((_, rest)) = line.split_once("fn ") {
                 let name = rest.split(['(', '<']).next().unwrap_or_default();
-                if marked != name.ends_with("_slow") {
+                let agrees = |kind| (reason == kind) == name.ends_with(&format!("_{kind}"));
+                if !agrees("slow") || is_test && !agrees("long") {
                     violations.push(location);
                 }
-                marked = false;
+                reason = "";
+                is_test = false;
             }
         }
     }
-    assert_none(violations, "a slow test must end in `_slow` and have #[ignore = \"slow\"]");
+    assert_none(violations, "`_slow` needs #[ignore = \"slow\"], and `_long` #[ignore = \"long\"]");
 }
 
 #[test]

@@ -72,7 +72,8 @@ fn assert_instances_agree(run: &str, paths: &[&str]) {
 }
 
 #[test]
-fn python_programs_get_the_same_time_and_randomness_in_all_instances() {
+#[ignore = "long"]
+fn python_programs_get_the_same_time_and_randomness_in_all_instances_long() {
     if let Some(python) = python() {
         assert_succeeds(&[&python, "-m", "unittest", "test_python"]);
         assert_instances_agree(
@@ -83,7 +84,8 @@ fn python_programs_get_the_same_time_and_randomness_in_all_instances() {
 }
 
 #[test]
-fn node_programs_get_the_same_time_and_randomness_in_all_instances() {
+#[ignore = "long"]
+fn node_programs_get_the_same_time_and_randomness_in_all_instances_long() {
     if let Some(node) = node() {
         assert_succeeds(&[&node, "--test", "node.test.mjs"]);
         assert_instances_agree(&format!("{node} program.mjs {{port}}"), &["/values", "/promises"]);

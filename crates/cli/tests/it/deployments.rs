@@ -164,7 +164,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_new_version_continues_from_the_state_of_the_old_one() {
+#[ignore = "long"]
+fn a_new_version_continues_from_the_state_of_the_old_one_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     for count in 1..=3 {
         assert_eq!(fixture.count(count % 4).exits(0).stdout, count.to_string());
@@ -235,8 +236,8 @@ fn a_version_that_does_not_start_is_reported_and_the_old_one_can_be_redeployed()
 }
 
 #[test]
-#[ignore = "slow"]
-fn an_acceptance_outwaits_a_program_that_is_busy_for_longer_than_clients_wait_slow() {
+#[ignore = "long"]
+fn an_acceptance_outwaits_a_program_that_is_busy_for_longer_than_clients_wait_long() {
     let slow = COUNTER.replace("text = read", "import time; time.sleep(13); text = read");
     let Some((fixture, _dev)) = Fixture::start_with(&slow, &["--call-timeout", "60000"]) else {
         return;
@@ -253,8 +254,8 @@ fn an_acceptance_outwaits_a_program_that_is_busy_for_longer_than_clients_wait_sl
 }
 
 #[test]
-#[ignore = "slow"]
-fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_deployed_slow() {
+#[ignore = "long"]
+fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_deployed_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     for count in 1..=3 {
         fixture.user.write("app/form", format!("{{}} by version {count}"));
@@ -278,8 +279,8 @@ fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_dep
 }
 
 #[test]
-#[ignore = "slow"]
-fn an_acceptance_that_was_rolled_back_no_longer_counts_slow() {
+#[ignore = "long"]
+fn an_acceptance_that_was_rolled_back_no_longer_counts_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     let deploy = |operator: usize, form: &str| {
         fixture.user.write("app/form", form);
@@ -303,7 +304,8 @@ fn an_acceptance_that_was_rolled_back_no_longer_counts_slow() {
 }
 
 #[test]
-fn an_audit_restarts_the_program_at_each_checkpoint() {
+#[ignore = "long"]
+fn an_audit_restarts_the_program_at_each_checkpoint_long() {
     let program = COUNTER.replace("format(count)", "format(SECRET)");
     let program = format!("import os; SECRET = os.urandom(8).hex(){program}");
     let Some((fixture, _dev)) = Fixture::start_with(&program, &["--checkpoint-entries", "10"])

@@ -243,8 +243,8 @@ fn all_members_of_a_program_are_replaced_while_a_client_writes_slow() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn mistakes_change_nothing_and_removed_keys_stop_counting_slow() {
+#[ignore = "long"]
+fn mistakes_change_nothing_and_removed_keys_stop_counting_long() {
     let (user, port) = (User::new(), free_ports());
     user.line(&format!("init --dir cluster --engine dqpbft --port {port}")).exits(0);
     // Thieves take all keys, and will later run the first epoch again.
@@ -342,7 +342,8 @@ fn check_copies(members: &mut Consortium<'_>) {
 }
 
 #[test]
-fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
+#[ignore = "long"]
+fn members_come_go_and_rotate_without_a_failed_write_or_a_restart_long() {
     let (user, port) = (User::new(), free_ports());
     let mut members = start_program(&user, port, "--checkpoint-entries 100000");
     let url = members.url(3);
@@ -429,7 +430,8 @@ fn check_own_options(members: &Consortium<'_>, url: &str) {
 }
 
 #[test]
-fn new_members_continue_from_a_backup_once_clients_trust_them() {
+#[ignore = "long"]
+fn new_members_continue_from_a_backup_once_clients_trust_them_long() {
     let (user, port) = (User::new(), free_ports());
     let mut members = start_program(&user, port, "--engine dqpbft");
     let curl =

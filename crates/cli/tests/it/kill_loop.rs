@@ -360,7 +360,8 @@ fn misbehave_and_kill(misbehaviours_max: usize) {
 }
 
 #[test]
-fn external_instances_stay_equal_despite_misbehaviour_and_kills() {
+#[ignore = "long"]
+fn external_instances_stay_equal_despite_misbehaviour_and_kills_long() {
     misbehave_and_kill(3);
 }
 

@@ -211,7 +211,8 @@ fn check(options: &[&str], seeds: usize) {
 }
 
 #[test]
-fn an_accepted_proof_answers_the_request_that_was_sent() {
+#[ignore = "long"]
+fn an_accepted_proof_answers_the_request_that_was_sent_long() {
     check(&[], 30);
 }
 
@@ -224,7 +225,8 @@ fn an_accepted_receipt_answers_the_request_that_was_sent() {
 const GROUPS: &[&str] = &["--groups", "2", "--by", "header:x-shop", "--shared", "/*"];
 
 #[test]
-fn a_proof_that_a_router_relays_answers_the_request_that_was_sent() {
+#[ignore = "long"]
+fn a_proof_that_a_router_relays_answers_the_request_that_was_sent_long() {
     check(GROUPS, 30);
 }
 

@@ -79,7 +79,8 @@ fn parallel_downloads_all_arrive_and_the_log_and_its_backup_hold_their_file_once
 }
 
 #[test]
-fn a_browser_reads_on_a_read_route_and_its_slow_form_is_saved_once() {
+#[ignore = "long"]
+fn a_browser_reads_on_a_read_route_and_its_slow_form_is_saved_once_long() {
     let user = User::new();
     let (_dev, url) = start(&user, &["--read-route", "/static/*"]);
     let proxy = Proxy::start(&user, &["--policy", "c/policy.txt", &url]);

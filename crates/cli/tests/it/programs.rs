@@ -157,7 +157,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_program_is_started_supervised_and_restored_automatically() {
+#[ignore = "long"]
+fn a_program_is_started_supervised_and_restored_automatically_long() {
     let mut fixture = Fixture::start();
     assert_eq!(fixture.send(0, "POST", "/order/tea"), "tea");
 
@@ -236,7 +237,8 @@ fn no_request_can_stop_the_service() {
 }
 
 #[test]
-fn a_read_that_times_out_restores_no_instance_under_edition_1() {
+#[ignore = "long"]
+fn a_read_that_times_out_restores_no_instance_under_edition_1_long() {
     survives(1, &["GET /delay/2", "GET /delay/2", "GET /events", "GET /crash"]);
 }
 
@@ -282,8 +284,8 @@ fn survives(edition: u8, harmful: &[&str]) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn the_doctor_starts_a_program_as_replicas_do_slow() {
+#[ignore = "long"]
+fn the_doctor_starts_a_program_as_replicas_do_long() {
     let user = User::new();
     fs::create_dir(user.home.path().join("shop")).unwrap();
     user.write("shop/shop.py", SHOP);
@@ -313,7 +315,8 @@ fn a_program_that_does_not_start_is_reported_at_once() {
 }
 
 #[test]
-fn a_missing_mechanism_is_left_out_by_default_and_stops_the_start_if_it_was_named() {
+#[ignore = "long"]
+fn a_missing_mechanism_is_left_out_by_default_and_stops_the_start_if_it_was_named_long() {
     let ((user, _, run), limit) =
         (Fixture::prepare(), [("QUORATE_SANDBOX_LIMIT", "no-namespaces")]);
     let doctor =
@@ -325,7 +328,8 @@ fn a_missing_mechanism_is_left_out_by_default_and_stops_the_start_if_it_was_name
 }
 
 #[test]
-fn a_deployed_version_keeps_its_rules_and_its_linked_files_after_its_folder_is_gone() {
+#[ignore = "long"]
+fn a_deployed_version_keeps_its_rules_and_its_linked_files_after_its_folder_is_gone_long() {
     let (user, base, run) = Fixture::prepare();
     let cluster = ["--dir", "cluster", "--port", &base];
     let mut dev = Dev::start(
@@ -352,7 +356,8 @@ fn a_deployed_version_keeps_its_rules_and_its_linked_files_after_its_folder_is_g
 }
 
 #[test]
-fn a_request_that_waits_for_a_checkpoint_gets_its_response_also_through_a_router() {
+#[ignore = "long"]
+fn a_request_that_waits_for_a_checkpoint_gets_its_response_also_through_a_router_long() {
     let (user, _, run) = Fixture::prepare();
     let (port, run) = (free_ports().to_string(), format!("[ ! -e shop.db ] || sleep 7; {run}"));
     let groups = ["--port", &port, "--groups", "2", "--by", "header:x-shop", "--shared", "/*"];

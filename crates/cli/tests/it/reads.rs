@@ -157,7 +157,8 @@ server.serve_forever()
 "#;
 
 #[test]
-fn a_program_with_several_workers_passes_the_doctor_serves_reads_and_replays() {
+#[ignore = "long"]
+fn a_program_with_several_workers_passes_the_doctor_serves_reads_and_replays_long() {
     let (user, port, run) = (User::new(), free_ports().to_string(), run_line());
     std::fs::create_dir(user.path("shop")).unwrap();
     user.write("shop/shop.py", WORKERS);
@@ -185,8 +186,8 @@ fn a_program_with_several_workers_passes_the_doctor_serves_reads_and_replays() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn the_doctor_warns_of_workers_that_keep_state_in_memory_slow() {
+#[ignore = "long"]
+fn the_doctor_warns_of_workers_that_keep_state_in_memory_long() {
     let (user, run) = (User::new(), run_line());
     std::fs::create_dir(user.path("shop")).unwrap();
     let counting = WORKERS.replace("SECRET = ", "SEEN = []\nSECRET = ");

@@ -282,7 +282,7 @@ async fn an_instance_that_cannot_be_restored_is_fenced_after_an_unanswered_call(
 }
 
 #[tokio::test]
-async fn a_request_that_only_reads_may_take_too_long() {
+async fn a_request_that_only_reads_may_time_out() {
     expect_timeouts();
     let slow = |request: &str| request.starts_with("GET /read ");
     let fake = FakeInstance::start(move |request, _| match slow(request) {

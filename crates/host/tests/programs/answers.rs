@@ -62,7 +62,7 @@ pub(crate) fn the_library_gives_the_tracers_ports_and_errors_without_its_stops()
     }
 }
 
-pub(crate) fn the_library_gives_the_tracers_numbers_after_files_were_forgotten() {
+pub(crate) fn the_library_gives_the_tracers_numbers_after_files_were_forgotten_long() {
     compare(&Mechanism::DEFAULT, "0 4", &b"n".repeat(11));
 }
 

@@ -33,7 +33,7 @@ fn run(edition: u8, mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<St
     }))
 }
 
-pub(crate) fn the_clock_file_gives_the_tracers_times_without_its_stops() {
+pub(crate) fn the_clock_file_gives_the_tracers_times_without_its_stops_long() {
     let requests = b"prstecopnd.";
     let without = [Mechanism::Trace, Mechanism::Namespaces, Mechanism::FixedAddresses];
     // From edition 4 on, the tracer follows a thread for 32 of each 544 reads.

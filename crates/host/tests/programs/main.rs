@@ -62,15 +62,15 @@ const TESTS: &[(&str, fn())] = &tests! {
     network::the_end_of_the_holder_ends_the_program_and_a_stop_ends_the_holder
     network::images_share_a_port_find_each_other_by_name_and_see_no_local_client
     network::a_start_waits_for_all_ports_and_for_no_server_on_the_loopback
-    network::a_start_goes_on_without_a_port_that_stays_closed_at_the_same_agreed_time
+    network::a_start_goes_on_without_a_port_that_stays_closed_at_the_same_agreed_time_long
     runtimes::javas_generators_and_sets_agree_and_repeat_nothing
-    runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
+    runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told_long
     runtimes::pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on
-    clock_file::the_clock_file_gives_the_tracers_times_without_its_stops
+    clock_file::the_clock_file_gives_the_tracers_times_without_its_stops_long
     clock_file::scribbling_over_the_clock_file_changes_only_the_programs_own_time
     answers::the_library_gives_the_tracers_attributes_after_random_file_operations
     answers::the_library_gives_the_tracers_ports_and_errors_without_its_stops
-    answers::the_library_gives_the_tracers_numbers_after_files_were_forgotten
+    answers::the_library_gives_the_tracers_numbers_after_files_were_forgotten_long
     answers::the_library_hides_no_wrapper_that_is_loaded_after_it
     answers::the_library_is_absent_before_edition_3_and_with_fixed_addresses
     traced::a_start_ends_after_the_work_that_its_own_connection_has_caused
@@ -79,7 +79,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     traced::holes_are_hidden_and_attributes_refused_from_edition_3_on
     traced::every_instance_is_the_same_user_from_edition_2_on
     tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
-    tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
+    tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints_long
     the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
     deaths::a_process_that_the_machine_kills_ends_the_program_before_it_notices
     saves::a_failed_save_is_no_checkpoint_unless_an_older_program_always_fails
@@ -92,7 +92,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     stops::the_first_thread_gets_a_signal_that_a_continue_follows
     stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
     stops::a_server_may_fail_within_the_request_that_has_started_it_from_edition_5_on
-    stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop
+    stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop_long
     stops::in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped
     stops::a_stop_signal_that_can_do_nothing_is_replaced
     containers::an_image_has_its_users_and_owners_and_only_one_capability
@@ -111,14 +111,14 @@ const TESTS: &[(&str, fn())] = &tests! {
     traced::python_sources_get_agreed_times_from_edition_4_on
     stops::an_images_own_signal_reaches_an_init_that_waits_and_spares_whoever_gets_it
     settling::work_after_a_response_gets_the_time_of_its_own_request
-    settling::a_start_waits_for_its_work_from_edition_5_on
+    settling::a_start_waits_for_its_work_from_edition_5_on_long
     settling::a_process_that_spins_is_named_and_stops_no_request
     timers::each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_clock_file
     timers::jobs_caches_and_schedulers_agree_with_a_replay_in_python
     timers::jobs_caches_and_schedulers_agree_with_a_replay_in_node
-    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_go
-    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_java
-    timers::unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum
+    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_go_long
+    timers::jobs_caches_and_schedulers_agree_with_a_replay_in_java_long
+    timers::unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum_long
     timers::a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save
     timers::a_repeating_timer_makes_up_the_last_minute_of_each_pause_from_edition_5_on
     timers::a_tick_gets_no_answer_if_a_timer_has_ended_the_program

@@ -206,7 +206,7 @@ pub(crate) fn a_start_waits_for_all_ports_and_for_no_server_on_the_loopback() {
 }
 
 /// Each start takes 45 s, so they run side by side.
-pub(crate) fn a_start_goes_on_without_a_port_that_stays_closed_at_the_same_agreed_time() {
+pub(crate) fn a_start_goes_on_without_a_port_that_stays_closed_at_the_same_agreed_time_long() {
     let start = |mechanisms: &[Mechanism]| {
         let mut web = image("exec host 0.0.0.0 80 web", &[80])?;
         let db = image("sleep 2; host 0.0.0.0 5433 db & while sleep 7; do :; done", &[5432])?;

@@ -41,7 +41,7 @@ pub(crate) fn javas_generators_and_sets_agree_and_repeat_nothing() {
     }
 }
 
-pub(crate) fn gos_generators_maps_and_times_agree_or_the_operator_is_told() {
+pub(crate) fn gos_generators_maps_and_times_agree_or_the_operator_is_told_long() {
     let version = Command::new("go")
         .args(["env", "GOVERSION"])
         .output()

@@ -84,7 +84,7 @@ pub(crate) fn a_process_that_spins_is_named_and_stops_no_request() {
     });
 }
 
-pub(crate) fn a_start_waits_for_its_work_from_edition_5_on() {
+pub(crate) fn a_start_waits_for_its_work_from_edition_5_on_long() {
     let script = r#"
 import os, socket, sys
 server = socket.create_server(("", int(sys.argv[1])))

@@ -185,7 +185,7 @@ os._exit(81)";
     }
 }
 
-pub(crate) fn in_an_image_only_a_process_that_can_hold_data_fails_a_stop() {
+pub(crate) fn in_an_image_only_a_process_that_can_hold_data_fails_a_stop_long() {
     let failing = "trap 'exit 1' TERM; : >/tmp/up; while :; do sleep 0.05; done";
     let stubborn = "trap '' TERM; : >/tmp/up; exec sleep 600";
     for (helper, is_kept) in [

@@ -173,7 +173,7 @@ fn check_replay(site: &Site, line: &str, further: &[Mechanism]) {
     assert!(!last.split(' ').any(|count| count == "0"), "{line} has run no timer: {last}");
 }
 
-pub(crate) fn unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum() {
+pub(crate) fn unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum_long() {
     let programs = "/usr/lib/postgresql/15/bin";
     if !fs::exists(programs).unwrap() {
         return skip("PostgreSQL 15 is missing");
@@ -200,7 +200,7 @@ pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_node() {
     check_replay(&site(), "exec node jobs.cjs {port}", &[]);
 }
 
-pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_go() {
+pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_go_long() {
     let site = site();
     let mut compiler = Command::new("go");
     compiler.args(["build", "-o"]).arg(site.path("shop/jobs"));
@@ -209,7 +209,7 @@ pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_go() {
     }
 }
 
-pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_java() {
+pub(crate) fn jobs_caches_and_schedulers_agree_with_a_replay_in_java_long() {
     let site = site();
     let mut compiler = Command::new("javac");
     compiler.arg("-d").arg(site.path("shop"));

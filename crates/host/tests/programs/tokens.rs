@@ -55,7 +55,7 @@ fn repeats(tokens: &[String]) -> usize {
     tokens.len() - tokens.iter().collect::<BTreeSet<_>>().len()
 }
 
-pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints() {
+pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints_long() {
     if Command::new("node").arg("--version").output().is_err() {
         skip("Node is missing");
     }

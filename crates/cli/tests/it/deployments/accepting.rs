@@ -115,7 +115,8 @@ impl Organisations {
 }
 
 #[test]
-fn a_quorum_of_organisations_accepts_differing_clocks_in_a_chain_of_the_last_release() {
+#[ignore = "long"]
+fn a_quorum_of_organisations_accepts_differing_clocks_in_a_chain_of_the_last_release_long() {
     let Some(all) = Organisations::unpack() else { return };
     let replicas = all.start();
     all.assert_difference_is_reported();
@@ -153,8 +154,8 @@ fn a_quorum_of_organisations_accepts_differing_clocks_in_a_chain_of_the_last_rel
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt_slow() {
+#[ignore = "long"]
+fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt_long() {
     let (user, Some(line)) = (User::new(), run_line()) else { return };
     fs::create_dir(user.home.path().join("app")).unwrap();
     user.write("app/counter.py", COUNTER);

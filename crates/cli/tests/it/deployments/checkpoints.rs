@@ -28,7 +28,8 @@ pub(super) fn hold_in(status: &Value) -> Option<String> {
 }
 
 #[test]
-fn data_in_memory_holds_a_checkpoint_until_a_quorum_gives_it_up() {
+#[ignore = "long"]
+fn data_in_memory_holds_a_checkpoint_until_a_quorum_gives_it_up_long() {
     let Some((fixture, _dev)) = Fixture::shop(&["--checkpoint-entries", "10"]) else { return };
     let hold = |replica| fixture.status(replica).as_ref().and_then(hold_in);
     fixture.post("/cart", "rooibos");

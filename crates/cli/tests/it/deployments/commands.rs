@@ -26,7 +26,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_command_runs_once_and_a_late_operator_only_sees_its_result() {
+#[ignore = "long"]
+fn a_command_runs_once_and_a_late_operator_only_sees_its_result_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     assert_eq!(fixture.count(0).exits(0).stdout, "1");
     for operator in [0, 1] {
@@ -84,7 +85,8 @@ fn a_command_that_is_replaced_or_interrupted_in_its_rehearsal_gets_no_vote() {
 }
 
 #[test]
-fn one_member_exports_every_answered_write_and_reads_the_output_without_the_others() {
+#[ignore = "long"]
+fn one_member_exports_every_answered_write_and_reads_the_output_without_the_others_long() {
     // It saves only when it stops.
     let program = COUNTER
         .replace("int(read(\"count\", \"0\")) + 1", "counted[0] = counted[0] + 1")

@@ -92,7 +92,8 @@ impl Fixture {
 }
 
 #[test]
-fn services_start_in_order_share_volumes_and_keep_them_in_a_packed_version() {
+#[ignore = "long"]
+fn services_start_in_order_share_volumes_and_keep_them_in_a_packed_version_long() {
     let Some((fixture, _dev)) = Fixture::of_box("compose.yaml") else { return };
     let look = "cat /log/starts /media/logo /media/conf/site /proc/sys/kernel/hostname; \
         echo $KEY $POSTGRES_PASSWORD /quorate/work/quorate/.v*; \
@@ -151,8 +152,8 @@ fn services_start_in_order_share_volumes_and_keep_them_in_a_packed_version() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_worker_keeps_the_files_of_its_start_until_its_settings_change_slow() {
+#[ignore = "long"]
+fn a_worker_keeps_the_files_of_its_start_until_its_settings_change_long() {
     let Some(user) = user_with_image() else { return };
     let scheduler = "printf x >>/tmp/schedule; printf y >>/media/schedule; \
                      cat /tmp/schedule /media/schedule >/log/seen; exec box rest";

@@ -38,8 +38,8 @@ impl Fixture {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_signed_slow() {
+#[ignore = "long"]
+fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_signed_long() {
     let Some((fixture, _dev)) = Fixture::shop_from(&noisy_shop(), &[]) else { return };
     let failing = "[ $1 = save ] || { echo no such table; exit 1; }";
     let refusal = fixture.deploy_script(failing, &[]).fails(1, "deploy-not-starting").stderr;
@@ -66,8 +66,8 @@ fn a_script_that_fails_or_drops_rows_is_refused_or_replaced_and_a_quiet_dump_is_
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on_slow() {
+#[ignore = "long"]
+fn a_dump_that_would_lose_a_row_is_held_while_checkpoints_go_on_long() {
     let script = tempfile::NamedTempFile::new().unwrap();
     let dropping = "[ $1 = load ] || sed -i s/rooibos//g rows";
     fs::write(script.path(), SCRIPT.replace("FAULT", dropping)).unwrap();
@@ -154,18 +154,19 @@ fn fail_a_checkpoints_dump(verb: &str, members: &str, stopped: Option<usize>) {
 }
 
 #[test]
-fn a_member_whose_dump_fails_fetches_that_of_the_others() {
+#[ignore = "long"]
+fn a_member_whose_dump_fails_fetches_that_of_the_others_long() {
     fail_a_checkpoints_dump("save", "0", None);
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_dump_that_fails_at_two_of_three_running_members_is_given_up_slow() {
+#[ignore = "long"]
+fn a_dump_that_fails_at_two_of_three_running_members_is_given_up_long() {
     fail_a_checkpoints_dump("save", "01", Some(3));
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_dump_that_fails_at_all_members_is_given_up_and_held_until_its_cause_is_gone_slow() {
+#[ignore = "long"]
+fn a_dump_that_fails_at_all_members_is_given_up_and_held_until_its_cause_is_gone_long() {
     fail_a_checkpoints_dump("load", "0-3", None);
 }

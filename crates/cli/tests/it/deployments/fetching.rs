@@ -16,7 +16,8 @@ impl Fixture {
 }
 
 #[test]
-fn the_fourth_member_gets_the_decided_version_and_no_proposed_one() {
+#[ignore = "long"]
+fn the_fourth_member_gets_the_decided_version_and_no_proposed_one_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     if !fixture.has("namespaces") {
         return;

@@ -54,8 +54,8 @@ fn kill_databases(dev: &Dev) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client_slow() {
+#[ignore = "long"]
+fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client_long() {
     let Some((fixture, dev)) = Fixture::start() else { return };
     if !fixture.has("trace") || !fixture.has("namespaces") {
         return;
@@ -104,8 +104,8 @@ fn a_database_is_kept_updated_and_dumped_and_its_death_reaches_no_client_slow() 
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_raise_is_refused_while_the_program_calls_its_database_at_localhost_slow() {
+#[ignore = "long"]
+fn a_raise_is_refused_while_the_program_calls_its_database_at_localhost_long() {
     let Some((fixture, _dev)) = Fixture::start_in(Some(4), super::COUNTER, &[]) else { return };
     if !fixture.has("trace") || !fixture.has("namespaces") {
         return;
@@ -141,7 +141,8 @@ fn a_raise_is_refused_while_the_program_calls_its_database_at_localhost_slow() {
 }
 
 #[test]
-fn the_doctor_reports_its_progress_and_wants_no_volume_beside_a_database() {
+#[ignore = "long"]
+fn the_doctor_reports_its_progress_and_wants_no_volume_beside_a_database_long() {
     if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces]) {
         return;
     }

@@ -68,8 +68,8 @@ impl Fixture {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_lock_in_memory_holds_a_checkpoint_until_it_expires_slow() {
+#[ignore = "long"]
+fn a_lock_in_memory_holds_a_checkpoint_until_it_expires_long() {
     let Some((fixture, _dev)) = Fixture::office("") else { return };
     fixture.user.run(&["curl", "-d", "1111", &(gateway(&fixture.ready, 0) + "/enter")]);
     let began = Instant::now();
@@ -86,8 +86,8 @@ fn a_lock_in_memory_holds_a_checkpoint_until_it_expires_slow() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_held_slow() {
+#[ignore = "long"]
+fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_held_long() {
     let Some((fixture, _dev)) = Fixture::office("time.sleep(4)") else { return };
     fixture.pass_checkpoint();
     fixture.post("/orders", "assam");
@@ -108,7 +108,8 @@ fn only_what_is_new_is_rehearsed_once_the_budget_is_spent_and_unread_data_is_hel
 }
 
 #[test]
-fn a_replica_that_cannot_test_casts_no_vote_but_follows_two_others() {
+#[ignore = "long"]
+fn a_replica_that_cannot_test_casts_no_vote_but_follows_two_others_long() {
     let server = TcpListener::bind(("127.0.0.1", free_ports())).unwrap();
     let port = server.local_addr().unwrap().port();
     let start = format!("socket.create_connection(('127.0.0.1', {port})).close()");

@@ -35,7 +35,8 @@ const START: &str = r#"#!/bin/sh -e
     exec "$@""#;
 
 #[test]
-fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() {
+#[ignore = "long"]
+fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     if !fixture.has("trace") || !fixture.has("namespaces") {
         return;
@@ -91,8 +92,8 @@ fn start_with_a_hold() -> Option<(Fixture, Dev)> {
 const ADVICE: &str = "--edition 5 --volume /srv";
 
 #[test]
-#[ignore = "slow"]
-fn a_file_outside_the_volumes_holds_a_switch_until_a_new_volume_adopts_it_slow() {
+#[ignore = "long"]
+fn a_file_outside_the_volumes_holds_a_switch_until_a_new_volume_adopts_it_long() {
     let Some((fixture, _dev)) = start_with_a_hold() else { return };
     let url = gateway(&fixture.ready, 0);
     let deploy =
@@ -113,8 +114,8 @@ fn a_file_outside_the_volumes_holds_a_switch_until_a_new_volume_adopts_it_slow()
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_member_that_lacks_the_adopting_version_keeps_no_state_without_those_files_slow() {
+#[ignore = "long"]
+fn a_member_that_lacks_the_adopting_version_keeps_no_state_without_those_files_long() {
     let Some((fixture, _dev)) = start_with_a_hold() else { return };
     fixture.stop_fetching(3);
     fixture.wait_until_serving();

@@ -45,7 +45,8 @@ server.serve_forever()
 "#;
 
 #[test]
-fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_a_restart_or_a_deployment() {
+#[ignore = "long"]
+fn a_program_that_loads_and_saves_late_loses_no_write_at_a_switch_or_a_restart_long() {
     let (user, Some(line)) = (User::new(), run_line()) else { return };
     // The shell remains the program's parent, and exits before it.
     let line = format!("{}; true", line.strip_prefix("exec ").unwrap());

@@ -91,7 +91,8 @@ fn expect_once(fixture: &Fixture, requests: usize, awake: usize) {
 }
 
 #[test]
-fn a_mail_arrives_once_with_a_member_asleep_and_after_all_have_restarted() {
+#[ignore = "long"]
+fn a_mail_arrives_once_with_a_member_asleep_and_after_all_have_restarted_long() {
     if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces, Mechanism::Timers]) {
         return;
     }

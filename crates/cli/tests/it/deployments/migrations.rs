@@ -11,8 +11,8 @@ impl Fixture {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_migration_without_a_request_is_undone_by_going_back_and_kept_by_going_on_slow() {
+#[ignore = "long"]
+fn a_migration_without_a_request_is_undone_by_going_back_and_kept_by_going_on_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     assert_eq!(fixture.count(0).exits(0).stdout, "1");
     let url = gateway(&fixture.ready, 0);
@@ -40,7 +40,8 @@ fn a_migration_without_a_request_is_undone_by_going_back_and_kept_by_going_on_sl
 }
 
 #[test]
-fn a_refused_deployment_does_not_make_a_migration_permanent() {
+#[ignore = "long"]
+fn a_refused_deployment_does_not_make_a_migration_permanent_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     assert_eq!(fixture.count(0).exits(0).stdout, "1");
     fixture.deploy(&format!(": >form-wal; {}", fixture.migrating_to(500))).exits(0);
@@ -52,8 +53,8 @@ fn a_refused_deployment_does_not_make_a_migration_permanent() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_version_that_does_not_start_is_replaced_but_one_that_is_only_silent_is_not_slow() {
+#[ignore = "long"]
+fn a_version_that_does_not_start_is_replaced_but_one_that_is_only_silent_is_not_long() {
     let silent = "    def do_HEAD(self):\n        sys.exit(1)\n\n    def do_POST";
     let program = COUNTER.replace("    def do_POST", silent);
     let Some((fixture, _dev)) = Fixture::start_with(&program, &[]) else { return };

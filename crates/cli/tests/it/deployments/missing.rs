@@ -23,8 +23,8 @@ impl Fixture {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_repeated_command_without_its_inherited_options_supplies_the_version_or_is_refused_slow() {
+#[ignore = "long"]
+fn a_repeated_command_without_its_inherited_options_supplies_the_version_or_is_refused_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     fixture.stop_fetching(0);
     fixture.wait_until_serving();

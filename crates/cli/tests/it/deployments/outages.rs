@@ -54,8 +54,8 @@ impl Fixture {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_program_that_leaks_until_it_hangs_comes_back_with_its_orders_slow() {
+#[ignore = "long"]
+fn a_program_that_leaks_until_it_hangs_comes_back_with_its_orders_long() {
     let options = ["--checkpoint-entries=10000", "--call-timeout=2000"];
     let Some((fixture, _dev)) = worn_out_shop("time.sleep(600)", &options, &[]) else { return };
     fixture.wait_for_outage();
@@ -64,7 +64,8 @@ fn a_program_that_leaks_until_it_hangs_comes_back_with_its_orders_slow() {
 }
 
 #[test]
-fn a_restart_that_would_drop_a_cart_is_held_and_the_log_still_replays() {
+#[ignore = "long"]
+fn a_restart_that_would_drop_a_cart_is_held_and_the_log_still_replays_long() {
     let options = ["--checkpoint-entries=10000"];
     let Some((fixture, _dev)) = worn_out_shop("os._exit(1)", &options, &["rooibos"]) else {
         return;
@@ -77,8 +78,8 @@ fn a_restart_that_would_drop_a_cart_is_held_and_the_log_still_replays() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn without_checkpoints_the_operators_restart_the_program_slow() {
+#[ignore = "long"]
+fn without_checkpoints_the_operators_restart_the_program_long() {
     let options = ["--checkpoint-entries=0"];
     let Some((fixture, _dev)) = worn_out_shop("os._exit(1)", &options, &[]) else { return };
     fixture.wait_for_outage();

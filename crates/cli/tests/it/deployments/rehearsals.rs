@@ -91,7 +91,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_version_that_hides_data_or_does_not_start_gets_no_vote_but_the_way_back_does() {
+#[ignore = "long"]
+fn a_version_that_hides_data_or_does_not_start_gets_no_vote_but_the_way_back_does_long() {
     let Some((fixture, _dev)) = Fixture::shop(&[]) else { return };
     let typo = fixture.deploy(&fixture.line.replace("counter.py", "counetr.py"));
     assert!(typo.fails(1, "deploy-not-starting").stderr.contains("counetr.py"));
@@ -137,7 +138,8 @@ for family, kind, address in [
 "#;
 
 #[test]
-fn a_rehearsal_reaches_no_other_process_and_leaves_nothing_after_a_kill() {
+#[ignore = "long"]
+fn a_rehearsal_reaches_no_other_process_and_leaves_nothing_after_a_kill_long() {
     // From edition 5 on, the live instance is kept from the machine's network too.
     let Some((fixture, _dev)) = Fixture::shop_in(Some(4), SHOP, &[]) else { return };
     let port = free_ports();

@@ -23,7 +23,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays() {
+#[ignore = "long"]
+fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays_long() {
     let options = ["--call-timeout", "3000"];
     let Some((fixture, _dev)) = Fixture::start_with(&sleeping_counter(), &options) else { return };
     assert_eq!(fixture.sleep("POST", 4), "1");
@@ -37,8 +38,8 @@ fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn deploying_again_rescues_a_log_that_cannot_be_replayed_slow() {
+#[ignore = "long"]
+fn deploying_again_rescues_a_log_that_cannot_be_replayed_long() {
     let options = ["--call-timeout", "6000"];
     let Some((fixture, _dev)) = Fixture::start_in(Some(1), &sleeping_counter(), &options) else {
         return;
@@ -71,8 +72,8 @@ fn deploying_again_rescues_a_log_that_cannot_be_replayed_slow() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn an_audit_executes_every_version_and_says_where_one_is_missing_slow() {
+#[ignore = "long"]
+fn an_audit_executes_every_version_and_says_where_one_is_missing_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     let deploy_and_count = |line: &str| {
         fixture.deploy(line).exits(0);
@@ -109,8 +110,8 @@ fn an_audit_executes_every_version_and_says_where_one_is_missing_slow() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn an_audit_that_lacks_an_earlier_version_skips_only_that_one_slow() {
+#[ignore = "long"]
+fn an_audit_that_lacks_an_earlier_version_skips_only_that_one_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     // The first request reads this file, which belongs to the machine.
     fs::create_dir(fixture.user.path("machine")).unwrap();
@@ -141,8 +142,8 @@ fn an_audit_that_lacks_an_earlier_version_skips_only_that_one_slow() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_version_drops_a_header_that_earlier_entries_keep_slow() {
+#[ignore = "long"]
+fn a_version_drops_a_header_that_earlier_entries_keep_long() {
     let header = "self.send_header('X-By', sys.argv[-1][:-5] or 'all'); self.end_headers()";
     let Some((fixture, _dev)) =
         Fixture::start_with(&COUNTER.replace("self.end_headers()", header), &[])
@@ -168,8 +169,8 @@ fn a_version_drops_a_header_that_earlier_entries_keep_slow() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_checkpoint_on_demand_needs_two_operators_and_leaves_their_acceptances_slow() {
+#[ignore = "long"]
+fn a_checkpoint_on_demand_needs_two_operators_and_leaves_their_acceptances_long() {
     let options = ["--checkpoint-entries", "10000"];
     let Some((fixture, _dev)) = Fixture::start_with(COUNTER, &options) else { return };
     let again = |operator: usize, ticket: &str| {

@@ -15,7 +15,8 @@ def schedule():
 threading.Thread(target=schedule, daemon=True).start()";
 
 #[test]
-fn an_idle_program_runs_its_timers_once_its_version_has_had_a_request() {
+#[ignore = "long"]
+fn an_idle_program_runs_its_timers_once_its_version_has_had_a_request_long() {
     if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces, Mechanism::Timers]) {
         return;
     }

@@ -21,7 +21,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_changed_data_file_library_and_command_are_named_until_the_next_deployment() {
+#[ignore = "long"]
+fn a_changed_data_file_library_and_command_are_named_until_the_next_deployment_long() {
     let Some((fixture, _dev)) = Fixture::start() else { return };
     if !fixture.has("trace") {
         return;
@@ -56,8 +57,8 @@ const PACK: &str = r#"
     for zone in 7 6; do echo $zone >root/etc/link; tar -C root -cf $zone.tar .; done"#;
 
 #[test]
-#[ignore = "slow"]
-fn a_chain_adopts_a_root_and_each_request_keeps_the_root_that_executed_it_slow() {
+#[ignore = "long"]
+fn a_chain_adopts_a_root_and_each_request_keeps_the_root_that_executed_it_long() {
     let Some((fixture, _dev)) = Fixture::start_in(Some(1), super::COUNTER, &[]) else {
         return;
     };

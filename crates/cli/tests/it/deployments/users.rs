@@ -186,7 +186,8 @@ fn an_operator_with_all_the_data_can_write_only_as_its_own_people() {
 }
 
 #[test]
-fn cookies_outlast_switches_and_new_keys_and_a_signed_write_runs_once() {
+#[ignore = "long"]
+fn cookies_outlast_switches_and_new_keys_and_a_signed_write_runs_once_long() {
     if !crate::machine::require_rehearsals() {
         return;
     }

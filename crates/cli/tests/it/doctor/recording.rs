@@ -55,7 +55,8 @@ fn record_upload(user: &User, run: &str) -> String {
 }
 
 #[test]
-fn a_secret_that_each_start_draws_withholds_checkpoints() {
+#[ignore = "long"]
+fn a_secret_that_each_start_draws_withholds_checkpoints_long() {
     let Some((user, run)) = prepare(include_str!("tickets.py")) else { return };
     let log = record_upload(&user, &format!("KEEPS= {run}"));
     assert!(log.contains("gets 404 instead of 200") && log.contains("SHOP_SECRET"), "{log}");
@@ -73,8 +74,8 @@ fn a_secret_that_each_start_draws_withholds_checkpoints() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_kept_secret_gets_checkpoints_after_few_starts_unless_the_recording_is_void_slow() {
+#[ignore = "long"]
+fn a_kept_secret_gets_checkpoints_after_few_starts_unless_the_recording_is_void_long() {
     let Some((user, run)) = prepare(include_str!("tickets.py")) else { return };
     let run = format!("KEEPS=yes {run}");
     assert!(record_upload(&user, &run).contains("--checkpoint-entries 10000"));

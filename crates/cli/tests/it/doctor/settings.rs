@@ -22,7 +22,8 @@ fn check(variables: &str, routes: &[&str], pause: &str) -> Option<Value> {
 }
 
 #[test]
-fn the_command_has_the_rules_and_ports_and_an_outside_call_is_named() {
+#[ignore = "long"]
+fn the_command_has_the_rules_and_ports_and_an_outside_call_is_named_long() {
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = other.local_addr().unwrap();
     let Some(found) =
@@ -37,7 +38,8 @@ fn the_command_has_the_rules_and_ports_and_an_outside_call_is_named() {
 }
 
 #[test]
-fn work_after_a_response_gets_the_mechanism_settle() {
+#[ignore = "long"]
+fn work_after_a_response_gets_the_mechanism_settle_long() {
     if !crate::machine::require(&[Mechanism::Settle]) {
         return;
     }
@@ -47,7 +49,8 @@ fn work_after_a_response_gets_the_mechanism_settle() {
 }
 
 #[test]
-fn a_program_that_saves_from_a_timer_gets_the_mechanism_timers_and_checkpoints() {
+#[ignore = "long"]
+fn a_program_that_saves_from_a_timer_gets_the_mechanism_timers_and_checkpoints_long() {
     let has_timers =
         crate::machine::require(&[Mechanism::Settle, Mechanism::Offline, Mechanism::Timers]);
     if !has_timers {
@@ -67,7 +70,8 @@ fn a_program_that_saves_from_a_timer_gets_the_mechanism_timers_and_checkpoints()
 }
 
 #[test]
-fn what_no_setting_removes_is_reported_with_the_settings_that_helped() {
+#[ignore = "long"]
+fn what_no_setting_removes_is_reported_with_the_settings_that_helped_long() {
     let Some(found) = check("", &["/page", "/load"], "0") else { return };
     let (options, findings) =
         (found["remaining"]["options"].to_string(), &found["remaining"]["findings"]);
@@ -76,8 +80,8 @@ fn what_no_setting_removes_is_reported_with_the_settings_that_helped() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_program_whose_replay_differs_after_a_pause_gets_the_mechanism_timers_slow() {
+#[ignore = "long"]
+fn a_program_whose_replay_differs_after_a_pause_gets_the_mechanism_timers_long() {
     if !crate::machine::require(&[Mechanism::Offline, Mechanism::Timers]) {
         return;
     }

@@ -27,7 +27,8 @@ fn result_of(members: &Consortium<'_>, destination: &str) -> Value {
 }
 
 #[test]
-fn calls_reach_only_agreed_destinations_with_a_proof_and_credentials() {
+#[ignore = "long"]
+fn calls_reach_only_agreed_destinations_with_a_proof_and_credentials_long() {
     let (user, port) = (User::new(), free_ports());
     let bank = MockGateway::start(|_| plain_response(307, "Location: /v1/elsewhere\r\n", "moved"));
     let to = format!("{}/v1", bank.url);

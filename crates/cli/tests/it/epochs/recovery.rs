@@ -54,8 +54,8 @@ fn check_rollback(user: &User, from: u64) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup_slow() {
+#[ignore = "long"]
+fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup_long() {
     let (user, port) = (User::new(), free_ports());
     write_program(&user);
     let init = format!("init --dir cluster --port {port} {}", machine::agree());

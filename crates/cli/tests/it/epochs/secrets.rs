@@ -90,7 +90,8 @@ impl<'a> FailingCluster<'a> {
 }
 
 #[test]
-fn no_failure_shows_a_secret_on_a_public_page_or_in_a_refusal() {
+#[ignore = "long"]
+fn no_failure_shows_a_secret_on_a_public_page_or_in_a_refusal_long() {
     let user = User::new();
     let mut cluster = FailingCluster::start(&user);
     cluster.send("fine");

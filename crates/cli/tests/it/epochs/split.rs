@@ -29,7 +29,8 @@ fn create_keys(url: &str, name: &str, has_key: bool, stop: &AtomicBool) -> Vec<S
 }
 
 #[test]
-fn a_group_splits_while_requests_wait_with_and_without_keys() {
+#[ignore = "long"]
+fn a_group_splits_while_requests_wait_with_and_without_keys_long() {
     let (user, port) = (User::new(), free_ports());
     user.line(&format!("init --dir cluster --groups 1 --replicas 8 --engine dqpbft --port {port}"))
         .exits(0);

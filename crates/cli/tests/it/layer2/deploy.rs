@@ -30,8 +30,8 @@ fn check_versions(members: &Members, expected: &[&str]) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn deployments_under_load_change_no_receipt_even_if_the_leader_lacks_the_files_slow() {
+#[ignore = "long"]
+fn deployments_under_load_change_no_receipt_even_if_the_leader_lacks_the_files_long() {
     let Some((mut members, line)) = Members::with_counter("50", "") else { return };
     members.under_load(&count(), |members| {
         roll_out(members, &SEQUENCERS, &line, "second");
@@ -94,7 +94,8 @@ fn a_migration_without_a_request_is_kept_by_going_on_and_undone_by_going_back_sl
 }
 
 #[test]
-fn a_leader_whose_program_stays_down_yields_to_the_standby() {
+#[ignore = "long"]
+fn a_leader_whose_program_stays_down_yields_to_the_standby_long() {
     let Some((mut members, _)) = Members::with_counter("1000", "") else { return };
     members.under_load(&count(), |members| {
         let (leader, standby) = members.pair();

@@ -73,7 +73,8 @@ pub(super) fn wait_for_free_ports(ports: impl Iterator<Item = u16> + Clone) {
 }
 
 #[test]
-fn promises_outlive_kill_9_of_everything_of_the_sequencer_and_of_a_quorum() {
+#[ignore = "long"]
+fn promises_outlive_kill_9_of_everything_of_the_sequencer_and_of_a_quorum_long() {
     let (user, port) = (User::new(), free_ports().to_string());
     let (arguments, load) = (["--layer2", "--dir", "cluster", "--port", &port], Load::new(&user));
     let dev = Dev::start(&user, &arguments);

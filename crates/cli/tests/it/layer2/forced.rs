@@ -45,7 +45,8 @@ impl Drop for Paused {
 }
 
 #[test]
-fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request() {
+#[ignore = "long"]
+fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request_long() {
     let user = User::new();
     let dev = Dev::start(&user, &["--layer2", "--no-restart", "--port", &free_ports().to_string()]);
     let ready = dev.event("ready");

@@ -39,7 +39,8 @@ fn lose_disk(members: &mut Members, load: Call) {
 }
 
 #[test]
-fn a_sequencer_that_lost_its_disk_pairs_again_and_has_the_pruned_values() {
+#[ignore = "long"]
+fn a_sequencer_that_lost_its_disk_pairs_again_and_has_the_pruned_values_long() {
     let mut members = Members::start(User::new(), &[], PRUNING);
     members.send(put("first", b"tea".to_vec()));
     lose_disk(&mut members, put("load", Vec::new()));
@@ -47,7 +48,8 @@ fn a_sequencer_that_lost_its_disk_pairs_again_and_has_the_pruned_values() {
 }
 
 #[test]
-fn a_sequencer_that_lost_its_disk_restores_its_program_from_the_replicas_checkpoint() {
+#[ignore = "long"]
+fn a_sequencer_that_lost_its_disk_restores_its_program_from_the_replicas_checkpoint_long() {
     let Some((mut members, _)) = Members::with_counter("30", PRUNING) else { return };
     lose_disk(&mut members, count());
     let counted = members.check_counts().len();

@@ -116,7 +116,8 @@ fn user_with_shops() -> User {
 }
 
 #[test]
-fn a_sequencer_audits_and_restores_only_its_own_intact_backup() {
+#[ignore = "long"]
+fn a_sequencer_audits_and_restores_only_its_own_intact_backup_long() {
     let mut chain = Chain::create(User::new(), "http", &[]);
     chain.configure("s1", "\n[thresholds]\ncheckpoint_records = 4\n");
     chain.start_all();
@@ -215,7 +216,8 @@ fn deploy_at_a_sequencer_tells_what_the_version_does_and_a_backup_keeps_it_slow(
 }
 
 #[test]
-fn deploy_in_a_development_cluster_returns_when_the_sequencers_run_the_version() {
+#[ignore = "long"]
+fn deploy_in_a_development_cluster_returns_when_the_sequencers_run_the_version_long() {
     let (user, port, line) = (user_with_shops(), free_ports().to_string(), run_line());
     let arguments = ["--layer2", "--dir", "c", "--port", &port, "--run", &line, "--files", "shop"];
     let mut dev = Dev::start(&user, &arguments);

@@ -30,7 +30,8 @@ fn post(user: &User, ready: &Value, path: &str) -> Run {
 }
 
 #[test]
-fn the_quorum_executes_batches_with_a_program_that_crashes_differs_and_is_killed() {
+#[ignore = "long"]
+fn the_quorum_executes_batches_with_a_program_that_crashes_differs_and_is_killed_long() {
     let (user, port, line) = (User::new(), free_ports().to_string(), run_line());
     std::fs::create_dir(user.path("shop")).unwrap();
     user.write("shop/shop.py", SHOP);

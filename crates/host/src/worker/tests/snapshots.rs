@@ -210,7 +210,7 @@ async fn a_snapshot_is_kept_when_the_instance_dies_once_in_a_read() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_kept_when_a_read_takes_too_long() {
+async fn a_snapshot_is_kept_when_a_read_times_out() {
     expect_timeouts();
     let (setup, fixture) = restart_before_a_read(vec![Behaviour::Hang]).await;
     fixture.wait_for(InstanceState::InStep { next: Index(5) }).await;

@@ -224,7 +224,7 @@ fn two_counters_lose_no_commit_and_stop_nobody() {
 
 #[test]
 #[ignore = "takes a minute; run it when the rules change"]
-fn two_counters_lose_no_commit_for_long() {
+fn two_counters_lose_no_commit_in_a_deep_search() {
     assert!(explore(4, |_, _| true).unwrap() > 100_000);
 }
 

@@ -89,7 +89,7 @@ fn certificates_are_repeated_and_checkpoints_are_sent_when_they_or_the_link_are_
 }
 
 #[test]
-fn a_snapshot_is_served_to_the_sequencer_that_asked_until_it_is_unused_for_long() {
+fn a_snapshot_is_served_to_the_sequencer_that_asked_until_it_has_long_been_unused() {
     let mut server = linked_server();
     step(&mut server, 0, ServerInput::Message(0, ToReplica::AskSnapshot));
     assert_eq!(step(&mut server, 0, ServerInput::Snapshot(log_with(1).snapshot())).len(), 1);
