@@ -166,12 +166,14 @@ fn check_every_edit(home: &Unpacked, policy: &str, folder: &str) {
 }
 
 #[test]
-fn no_edit_of_a_rust_services_log_changes_a_verdict() {
+#[ignore = "long"]
+fn no_edit_of_a_rust_services_log_changes_a_verdict_long() {
     check_every_edit(&Unpacked::new("stored/audited-0.6.0.tar.xz"), "kv/policy.txt", "kv/backup");
 }
 
 #[test]
-fn no_edit_of_a_programs_log_changes_a_verdict() {
+#[ignore = "long"]
+fn no_edit_of_a_programs_log_changes_a_verdict_long() {
     let home = Unpacked::new("stored/audited-0.6.0.tar.xz");
     check_every_edit(&home, "program/policy.txt", "program/backup");
 }

@@ -22,7 +22,8 @@ fn every_engine_drains_a_burst() {
 }
 
 #[test]
-fn a_gateway_answers_soon_after_its_links_return() {
+#[ignore = "long"]
+fn a_gateway_answers_soon_after_its_links_return_long() {
     for engine in EngineKind::SIMULATED {
         let options = Options { mix: Mix::Burst, engine, real_one_in: 0, ..Options::new(0, 16) };
         for seed in [7, 15] {

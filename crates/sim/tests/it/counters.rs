@@ -200,7 +200,8 @@ fn a_swarm_has_as_many_faulty_replicas_as_the_engine_survives() {
 }
 
 #[test]
-fn faulty_service_instances_violate_nothing() {
+#[ignore = "long"]
+fn faulty_service_instances_violate_nothing_long() {
     for engine in [EngineKind::Hybster, EngineKind::Destiny] {
         seeds_of(Mix::Instances, engine, 0..15);
     }

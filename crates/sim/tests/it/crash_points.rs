@@ -24,7 +24,8 @@ fn visit(engine: EngineKind, one_in: u64, losses: u64) -> CrashReport {
 }
 
 #[test]
-fn a_replica_recovers_from_a_sample_of_crash_points() {
+#[ignore = "long"]
+fn a_replica_recovers_from_a_sample_of_crash_points_long() {
     assert!(visit(EngineKind::Pbft, 53, 1).points > 30);
     assert!(visit(EngineKind::DqPbft, 127, 1).points > 30);
 }

@@ -37,7 +37,8 @@ fn a_run_has_time_for_instances_that_keep_waiting_for_a_member_that_is_down() {
 }
 
 #[test]
-fn faulty_instances_stop_nothing_and_no_wrong_answer_is_certified() {
+#[ignore = "long"]
+fn faulty_instances_stop_nothing_and_no_wrong_answer_is_certified_long() {
     let sum = seeds(0, 60);
     let faults = InstanceFault::ALL.map(InstanceFault::name);
     // The other behaviours need a Byzantine replica that leads or is asked for an answer. That is

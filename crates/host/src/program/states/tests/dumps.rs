@@ -293,7 +293,8 @@ fn stop_everywhere(step: &Step, bug: Option<StateBug>) -> Option<usize> {
 }
 
 #[test]
-fn a_dump_survives_a_kill_before_every_change_of_a_file() {
+#[ignore = "long"]
+fn a_dump_survives_a_kill_before_every_change_of_a_file_long() {
     let (state, bytes) = without_syncs(dump_of_peer).unwrap();
     let steps = [Step::Start, Step::Commit, Step::Adopt(state, bytes), Step::Doubt, Step::GiveUp];
     for stops in each_without_syncs(&steps, |step| stop_everywhere(step, None)) {

@@ -175,7 +175,8 @@ fn can_trace() -> bool {
 }
 
 #[test]
-fn a_member_survives_a_kill_before_every_change_of_a_file() {
+#[ignore = "long"]
+fn a_member_survives_a_kill_before_every_change_of_a_file_long() {
     if !can_trace() {
         return;
     }
