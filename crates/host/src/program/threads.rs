@@ -143,11 +143,31 @@ impl Thread {
             shows_wchan,
         }))
     }
+
+    /// Returns its children, if it may have new ones. Fails unless it has really gone to sleep.
+    fn list_children(&mut self, has_orphans: bool, bytes: &mut Vec<u8>) -> io::Result<Vec<i32>> {
+        let has_run = self.listed != self.sleep;
+        // The state changes before the sleep begins, as while a thread reaps a child.
+        if has_run && self.sleep.is_some_and(|sleep| sleep.shows_wchan) {
+            self.read(Page::Wchan, bytes)?;
+            if bytes == b"0" {
+                return Err(io::Error::other("a thread still runs"));
+            }
+        }
+        // A thread gets children by running, except that a first one can adopt orphans.
+        if !has_run && self.id != self.process && !has_orphans {
+            return Ok(Vec::new());
+        }
+        self.read(Page::Children, bytes)?;
+        let ids = str::from_utf8(bytes).unwrap_or_default().split_ascii_whitespace();
+        Ok(ids.filter_map(|id| id.parse().ok()).collect())
+    }
 }
 
 #[derive(Debug, Eq, PartialEq)]
 struct Stat {
-    /// Whether it runs (`R`), or waits for a disk (`D`) or for the tracer (`t`).
+    /// Whether it runs (`R`), or waits for a disk (`D`). One that a signal or the tracer has stopped
+    /// (`t`) sleeps, because the tracer is busy whenever it owes an answer.
     is_busy: bool,
     threads: usize,
     start: u64,
@@ -161,10 +181,11 @@ impl Stat {
         let rest = bytes.rsplit(|byte| *byte == b')').next()?;
         let mut columns = str::from_utf8(rest).ok()?.split_ascii_whitespace();
         let state = columns.next()?;
-        let is_busy = matches!(state, "R" | "D" | "t");
         let threads = columns.nth(THREADS_COLUMN - 1)?.parse().ok()?;
         let start = columns.nth(START_COLUMN - THREADS_COLUMN - 1)?.parse().ok()?;
-        let shows_wchan = columns.nth(WCHAN_COLUMN - START_COLUMN - 1)? != "0" && state == "S";
+        let shows_wchan = columns.nth(WCHAN_COLUMN - START_COLUMN - 1)? != "0";
+        let shows_wchan = shows_wchan && matches!(state, "S" | "t");
+        let is_busy = matches!(state, "R" | "D") || state == "t" && !shows_wchan;
         Some(Self { is_busy, threads, start, shows_wchan })
     }
 }
@@ -241,29 +262,25 @@ impl Threads {
         if exited.is_empty() { outcome } else { Outcome::Busy }
     }
 
-    /// Adds new threads and processes. Returns whether there were any. Fails if not all rest.
+    /// Adds new threads and processes, and forgets one that has gone. Returns whether there was
+    /// any. Fails if not all rest.
     fn list(&mut self) -> io::Result<bool> {
         let mut missing_threads = BTreeMap::<i32, isize>::new();
         let mut children = Vec::new();
-        for thread in self.known.values_mut() {
+        for (&key, thread) in &mut self.known {
             let missing = missing_threads.entry(thread.process).or_default();
             *missing -= 1;
             if thread.id == thread.process {
                 *missing += thread.sleep.map_or(0, |sleep| sleep.threads.cast_signed());
             }
-            // The state is `S` before the sleep begins, as while a thread reaps a child.
-            if thread.listed != thread.sleep && thread.sleep.is_some_and(|sleep| sleep.shows_wchan)
-            {
-                thread.read(Page::Wchan, &mut self.bytes)?;
-                if self.bytes == b"0" {
-                    return Err(io::Error::other("a thread still runs"));
+            match thread.list_children(self.has_orphans, &mut self.bytes) {
+                Ok(found) => children.extend(found),
+                Err(error) if has_exited(&error) => {
+                    self.known.remove(&key);
+                    self.has_orphans = true;
+                    return Ok(true);
                 }
-            }
-            // A thread gets children by running, except that a first one can adopt orphans.
-            if thread.listed != thread.sleep || thread.id == thread.process || self.has_orphans {
-                thread.read(Page::Children, &mut self.bytes)?;
-                let ids = str::from_utf8(&self.bytes).unwrap_or_default().split_ascii_whitespace();
-                children.extend(ids.filter_map(|id| id.parse::<i32>().ok()));
+                Err(error) => return Err(error),
             }
         }
         self.has_orphans = false;
@@ -354,8 +371,19 @@ os.mkdir('done'); time.sleep(600)";
     }
 
     #[test]
+    fn a_thread_that_has_ended_after_a_long_sleep_is_forgotten() {
+        let mut threads = Threads::new();
+        // No process has this id, and the first pass leaves out a thread that has not run.
+        threads.add(i32::MAX - 1, i32::MAX);
+        threads.known.values_mut().for_each(|thread| thread.heat = 0);
+        threads.has_orphans = true;
+        assert!(threads.are_idle(|| true) && threads.known.is_empty());
+    }
+
+    #[test]
     fn a_name_cannot_fake_a_state() {
-        for (name, state, is_busy) in [("a) R", "S", false), ("a) S", "D", true), ("", "t", true)] {
+        for (name, state, is_busy) in [("a) R", "S", false), ("a) S", "D", true), ("", "t", false)]
+        {
             let line = format!("7 ({name}) {state}{0} 3 0 55{0}", " 1".repeat(16));
             let expected = Stat { is_busy, threads: 3, start: 55, shows_wchan: !is_busy };
             assert_eq!(Stat::parse(line.as_bytes()), Some(expected));
