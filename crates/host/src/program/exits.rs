@@ -16,6 +16,20 @@ pub(super) struct RunningProcess {
     pub(super) is_signalled: bool,
 }
 
+/// Why a traced program ends before its stop.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
+pub(super) enum EarlyEnd {
+    /// Its first process exits. Init has the status.
+    Exit,
+    /// Its first process has had a fault.
+    Fault,
+    /// One of its servers has crashed.
+    Crash,
+    /// Its machine has killed one of its processes.
+    Loss,
+}
+
 /// Shells and Java exit with 128 plus the signal's number.
 pub(super) fn signal_of(status: ExitStatus) -> Option<i32> {
     status.signal().or(status.code().map(|code| code - 128))

@@ -48,10 +48,14 @@ pub(crate) fn note_not_saved(versions: &ProgramVersions, reason: &str) {
     let _ = fs::write(versions.path().join(NOT_SAVED_FILE), reason);
 }
 
-/// Records that a version has saved without an error.
-pub(crate) fn note_clean_stop(versions: &ProgramVersions, version: &Digest) {
-    // The next switch repeats both.
+/// Records that the last switch has lost no write. The next one repeats this.
+pub(crate) fn forget_not_saved(versions: &ProgramVersions) {
     let _ = fs::remove_file(versions.path().join(NOT_SAVED_FILE));
+}
+
+/// Records that a version has saved without an error. The next switch repeats this.
+pub(crate) fn note_clean_stop(versions: &ProgramVersions, version: &Digest) {
+    forget_not_saved(versions);
     let _ = fs::File::create_new(versions.folder(version).join(CLEAN_STOP_FILE));
 }
 

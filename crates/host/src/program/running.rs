@@ -577,12 +577,7 @@ impl Program {
             of_further = (Stopped::Lost, format!("the state cannot be completed: {error}"));
         }
         self.forget();
-        // No setting keeps the files after a lost process.
-        if of_own.0 == Stopped::Clean || of_further.0 == Stopped::Lost {
-            of_further
-        } else {
-            of_own
-        }
+        if of_further.0.is_worse_than(of_own.0) { of_further } else { of_own }
     }
 
     fn forget(&mut self) {

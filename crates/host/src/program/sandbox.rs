@@ -68,6 +68,7 @@ use std::{
     env, io,
     path::{Path, PathBuf},
 };
+pub(super) use supervisor::EXIT_TIMEOUT;
 
 /// The capabilities that a superuser keeps: those over files and users, which the sandbox confines.
 /// Others would reach the system's memory and disks directly.

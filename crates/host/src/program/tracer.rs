@@ -85,7 +85,7 @@ pub(super) use go::is_go;
 
 use super::{
     clock_file::TimeFiles,
-    exits::RunningProcess,
+    exits::{EarlyEnd, RunningProcess},
     messages::{GuardMessage, TracedProgram},
 };
 use crate::program::{edition::Behaviour, owners::ImageOwners};
@@ -294,6 +294,23 @@ impl Tracer {
     /// Fires the timer that the replica has ordered.
     pub(super) fn serve_order(&mut self) {
         self.timers.as_mut().and_then(Timers::serve_order);
+    }
+
+    /// Returns why the program ends, if the tracer has seen or caused that.
+    pub(super) fn early_end(&self) -> Option<EarlyEnd> {
+        self.processes.early_end
+    }
+
+    /// Whether the first process has ended before another one that may hold data.
+    pub(super) fn has_left_data(&self) -> bool {
+        self.processes.has_left_data
+    }
+
+    /// Withdraws the timers of a program that has ended by itself, while other images go on.
+    pub(super) fn on_early_end(&mut self) {
+        if self.early_end().is_some() {
+            self.timers.iter().for_each(Timers::withdraw);
+        }
     }
 
     /// Notes that a stop begins. Returns the program's first process, if that runs.

@@ -243,7 +243,7 @@ impl ReplayProgram {
         let version = self.start.version;
         let mut was_called = false;
         if let Some(mut process) = self.process.take() {
-            let mut saving = SaveAttempts::default();
+            let mut saving = SaveAttempts::only_one();
             let point = format!("entry {next}");
             let disk = DiskMargin::new(&self.plan.home, 0);
             let saved = saving.stop(&mut process, version, time, (&point, &disk)).await;
@@ -286,7 +286,7 @@ impl ReplayProgram {
         let version = self.start.version;
         if let Some(mut process) = self.process.take() {
             let disk = DiskMargin::new(&self.plan.home, 0);
-            let mut saving = SaveAttempts::default();
+            let mut saving = SaveAttempts::only_one();
             let saved = saving.stop(&mut process, version, time, ("the log's end", &disk)).await;
             return saved.map_err(problem_of_tool);
         }

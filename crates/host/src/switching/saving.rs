@@ -3,6 +3,10 @@
 //! The files of a program that failed or had to be killed may lack answered writes, so they are
 //! discarded. The instance replays from its last good state, and tries again. It cannot skip the
 //! checkpoint, because a restart changes the program's seed.
+//!
+//! A worker that has exited by itself, or any image that has done so with 0 and as a whole, held no
+//! such write. Every replay would end there again, so its files are kept. Only this machine may
+//! have caused the exit, so a replica first repeats it.
 
 use crate::{
     DiskMargin,
@@ -14,6 +18,7 @@ use crate::{
 };
 use quorate_types::{Digest, UnixMillis};
 use std::time::Duration;
+use tracing::warn;
 
 /// The time of a version without the rule `folder`, whose files are kept even after a kill.
 const OLD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,9 +28,17 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(crate) struct SaveAttempts {
     needed: Duration,
+    /// The switch before which the program had exited in the last attempt.
+    exited_before: Option<String>,
+    is_only_attempt: bool,
 }
 
 impl SaveAttempts {
+    /// Returns those of a tool, which does not try again.
+    pub(crate) fn only_one() -> Self {
+        Self { is_only_attempt: true, ..Self::default() }
+    }
+
     /// Stops a program that runs `version`, for the switch before `point`.
     ///
     /// # Errors
@@ -48,6 +61,7 @@ impl SaveAttempts {
         let versions = ProgramVersions::beside(&program.plan().home);
         let (stopped, output) = program.stop_after_saving(time, grace).await;
         disk.check_after()?;
+        let exited_before = self.exited_before.take();
         let Some(cause) = cause_of(stopped, grace) else {
             report::note_clean_stop(&versions, &version);
             return Ok(());
@@ -59,6 +73,14 @@ impl SaveAttempts {
                 &format!("{failed}; whatever it had not saved is lost"),
             );
             return Ok(());
+        }
+        if stopped == Stopped::Exited {
+            if self.is_only_attempt || exited_before.as_deref() == Some(point) {
+                warn!(code = "program-ended", "{failed}; its files are kept");
+                report::forget_not_saved(&versions);
+                return Ok(());
+            }
+            self.exited_before = Some(point.to_owned());
         }
         if stopped == Stopped::Killed {
             self.needed = TIMEOUT_MAX.min(grace * 2);
@@ -84,7 +106,9 @@ pub(crate) async fn try_stop(
     let grace = if waits { plan.saving.timeout * 2 } else { OLD_TIMEOUT };
     let (stopped, output) = program.stop_after_saving(time, grace).await;
     let Some(cause) = cause_of(stopped, grace) else { return Ok(()) };
-    if is_tolerated(stopped, program.plan(), version, &DiskMargin::default()) {
+    if stopped == Stopped::Exited
+        || is_tolerated(stopped, program.plan(), version, &DiskMargin::default())
+    {
         return Ok(());
     }
     let more_time = if stopped == Stopped::Killed { "raise save_timeout_ms, or " } else { "" };
@@ -115,7 +139,9 @@ fn cause_of(stopped: Stopped, grace: Duration) -> Option<String> {
         }
         Stopped::Failed => "ended with an error after its stop signal".to_owned(),
         Stopped::CutShort => "killed one of its own processes".to_owned(),
-        Stopped::Earlier => "had ended before it could save".to_owned(),
+        Stopped::Earlier | Stopped::Abandoned => "had ended before it could save".to_owned(),
+        Stopped::Exited => "had a service that had exited".to_owned(),
+        Stopped::Crashed => "had a server that had crashed".to_owned(),
         Stopped::Lost => "lost a process".to_owned(),
     })
 }
@@ -124,7 +150,10 @@ fn advice(stopped: Stopped, version: Digest) -> String {
     let retry = match stopped {
         Stopped::Clean | Stopped::CutShort | Stopped::Lost => return String::new(),
         Stopped::Killed => "gets more time. If it never exits",
-        Stopped::Failed | Stopped::Earlier => "tries again. If it always ends so",
+        Stopped::Exited => return ", and keeps its files if that exit repeats".to_owned(),
+        Stopped::Failed | Stopped::Earlier | Stopped::Crashed | Stopped::Abandoned => {
+            "tries again. If it always ends so"
+        }
     };
     format!(
         ", and {retry}, accept the loss of what it has not saved: set keep_killed = \"{version}\" \
@@ -136,7 +165,7 @@ fn advice(stopped: Stopped, version: Digest) -> String {
 /// always exit with an error, so only an unusual one counts.
 fn keeps_files(stopped: Stopped, rules: &Profile, is_unusual: bool) -> bool {
     match stopped {
-        Stopped::Lost => false,
+        Stopped::Lost | Stopped::Crashed => false,
         Stopped::CutShort => true,
         _ if !rules.behaviour().waits_for_save => true,
         Stopped::Failed => !rules.behaviour().needs_clean_exit && !is_unusual,

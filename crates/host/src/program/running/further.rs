@@ -277,11 +277,16 @@ impl FurtherImages {
         for image in self.on_side(side).iter_mut().rev() {
             image.wait_until_idle().await;
             let had_ended = has_ended(image, true).await;
+            if had_ended {
+                image.wait_for_verdict().await;
+            }
             let (stopped, output) = image.stop_after_saving(grace).await;
-            let stopped = if had_ended { Stopped::Lost } else { stopped };
-            if stopped != Stopped::Clean
-                && (outcome.0 == Stopped::Clean || stopped == Stopped::Lost)
-            {
+            let stopped = match stopped {
+                Stopped::Earlier | Stopped::Abandoned if image.is_worker => Stopped::Exited,
+                _ if had_ended && !stopped.is_own() => Stopped::Lost,
+                _ => stopped,
+            };
+            if stopped.is_worse_than(outcome.0) {
                 *outcome =
                     (stopped, format!("{output}\n(that was the image of {})", image.command));
             }

@@ -46,7 +46,7 @@ use std::{
     path::{PathBuf, absolute},
     time::{Duration, SystemTime},
 };
-use tokio::process::Command;
+use tokio::{process::Command, time::timeout};
 use tracing::debug;
 
 /// How long the guard may take to stop the program before the replica kills both.
@@ -106,6 +106,7 @@ pub(super) struct RunningPart {
     pub(super) guard: Child,
     pub(super) output: ProgramOutput,
     pub(super) is_traced: bool,
+    pub(super) is_worker: bool,
     lock: PathBuf,
     pub(super) log: PathBuf,
     /// A timeline takes it.
@@ -162,6 +163,11 @@ impl Part {
         self.task.is_some() || self.service().is_some_and(|service| service.is_job)
     }
 
+    /// Whether it runs beside the program without any port.
+    pub(super) fn is_worker(&self) -> bool {
+        self.is_further() && self.exposed.is_empty() && !self.runs_once()
+    }
+
     /// Returns the ports on which it listens in a network of its own. The first gets requests.
     pub(super) fn expected_ports(&self) -> Vec<u16> {
         if self.is_further() {
@@ -183,8 +189,7 @@ impl Part {
 
     /// Returns `None` unless it is a worker that keeps the files of its start.
     pub(super) fn worker_files(&self) -> Option<WorkerFiles> {
-        let is_worker = self.is_further() && self.exposed.is_empty() && !self.runs_once();
-        if !is_worker || !self.plan.behaviour().has_own_files {
+        if !self.is_worker() || !self.plan.behaviour().has_own_files {
             return None;
         }
         let id = self.plan.rules().root_hash()?;
@@ -403,6 +408,7 @@ impl PreparedPart {
             guard,
             output,
             is_traced,
+            is_worker: self.part.is_worker(),
             lock: files::lock(&plan.home),
             log: self.part.log(),
             clock_file,
@@ -566,6 +572,12 @@ impl RunningPart {
         }
     }
 
+    /// Waits for a guard that has announced its program's end to say why.
+    pub(super) async fn wait_for_verdict(&mut self) {
+        // A guard that takes longer counts as killed.
+        let _ = timeout(sandbox::EXIT_TIMEOUT + STOP_TIMEOUT, self.guard.wait()).await;
+    }
+
     pub(super) async fn stop(&mut self) {
         // If the guard hangs and is killed, the sandbox's init stops the program.
         self.guard.stop_guard(STOP_TIMEOUT).await;
@@ -588,7 +600,11 @@ impl RunningPart {
     /// Like [`Self::stop_after_saving`], once the guard has exited.
     pub(super) fn outcome(&self) -> (Stopped, String) {
         let stopped = match fs::read(&self.lock).as_deref() {
-            Ok([number]) => Stopped::from_number((*number).into()),
+            // Only a tracer knows whether another process has had data.
+            Ok([number]) => match Stopped::from_number((*number).into()) {
+                Stopped::Exited if !self.is_traced => Stopped::Abandoned,
+                stopped => stopped,
+            },
             _ => Stopped::Killed,
         };
         (stopped, if stopped == Stopped::Clean { String::new() } else { self.output.final_lines() })

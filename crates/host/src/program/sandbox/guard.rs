@@ -215,7 +215,7 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
 fn outcome_of_init(ended: Ended) -> Stopped {
     let status = match ended {
         Ended::ByItself(status) | Ended::OnRequest(status) => status,
-        Ended::Judged(stopped) => return stopped,
+        Ended::Judged(stopped) | Ended::ByTracer(stopped) => return stopped,
         Ended::Killed => return Stopped::Killed,
     };
     if status.code().is_none() {
@@ -260,10 +260,10 @@ fn run_to_end(command: Command, stop: StopRules, is_script: bool) -> io::Result<
         Ended::OnRequest(_) | Ended::Judged(_) if is_script => Stopped::Killed,
         Ended::OnRequest(_) => Stopped::Clean,
         Ended::Killed => Stopped::Killed,
-        Ended::Judged(stopped) => stopped,
+        Ended::Judged(stopped) | Ended::ByTracer(stopped) => stopped,
         Ended::ByItself(status) => {
             print_line(&format!("(ended with {status})"));
-            Stopped::Earlier
+            if status.success() { Stopped::Exited } else { Stopped::Earlier }
         }
     })
 }

@@ -17,6 +17,12 @@ pub(crate) enum Stopped {
     Lost = 12,
     /// Before edition 4: it has killed one of its own processes, which may not have saved.
     CutShort = 13,
+    /// It had ended before it got the signal, but with 0 or as a worker. So it held no write.
+    Exited = 14,
+    /// One of its servers had crashed.
+    Crashed = 15,
+    /// It had exited with 0, which has killed another of its processes that may have held data.
+    Abandoned = 16,
 }
 
 impl Stopped {
@@ -27,7 +33,24 @@ impl Stopped {
 
     /// Any other number counts as a kill.
     pub(crate) fn from_number(number: i32) -> Self {
-        let known = [Self::Clean, Self::Failed, Self::Earlier, Self::Lost, Self::CutShort];
+        use Stopped::{Abandoned, Clean, Crashed, CutShort, Earlier, Exited, Failed, Lost};
+        let known = [Clean, Failed, Earlier, Lost, CutShort, Exited, Crashed, Abandoned];
         known.into_iter().find(|stopped| *stopped as i32 == number).unwrap_or(Self::Killed)
+    }
+
+    /// Whether the program has caused its end, so that every replay repeats that.
+    pub(crate) fn is_own(self) -> bool {
+        matches!(self, Self::Earlier | Self::Exited | Self::Crashed | Self::Abandoned)
+    }
+
+    /// Of several images' ends, the worst decides on the files.
+    pub(crate) fn is_worse_than(self, other: Self) -> bool {
+        let rank = |stopped| match stopped {
+            Self::Clean => 0,
+            Self::Exited => 1,
+            Self::Lost => 3,
+            _ => 2,
+        };
+        rank(self) > rank(other)
     }
 }

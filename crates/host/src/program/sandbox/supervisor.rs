@@ -6,6 +6,7 @@ use super::{old_stop::OldStop, ordered_stop, stop::Stopped};
 use crate::program::{
     clock_file::TimeFiles,
     descendants,
+    exits::EarlyEnd,
     messages::{GuardMessage, MESSAGE_BYTES, TracedProgram},
     tracer::Tracer,
 };
@@ -25,11 +26,14 @@ use std::{
     io::{self, Write as _, stdin},
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
     process::{Child, Command, ExitStatus},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// How long a program may take to exit after `SIGTERM`.
 const GRACE_MS: u64 = 1_000;
+
+/// How long the kernel may take to end the processes of a program that has exited.
+pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Under load, messages are read at the program's system calls and otherwise this often, because
 /// waking for each would cost a context switch per request.
@@ -46,6 +50,8 @@ pub(crate) enum Ended {
     OnRequest(ExitStatus),
     /// The stop has its verdict.
     Judged(Stopped),
+    /// The tracer has ended it, and knows why.
+    ByTracer(Stopped),
     Killed,
 }
 
@@ -130,6 +136,23 @@ impl Supervisor {
     }
 
     fn run(mut self) -> io::Result<Ended> {
+        let ended = self.serve_to_end()?;
+        let Some(tracer) = &mut self.tracer else { return Ok(ended) };
+        let mut has_exited = false;
+        if let Ended::ByItself(status) = ended {
+            tracer.on_early_end();
+            has_exited = Stopped::of_init(status) == Stopped::Exited;
+        }
+        Ok(match tracer.early_end() {
+            Some(EarlyEnd::Fault) => Ended::ByTracer(Stopped::Earlier),
+            Some(EarlyEnd::Crash) => Ended::ByTracer(Stopped::Crashed),
+            Some(EarlyEnd::Loss) => Ended::ByTracer(Stopped::Lost),
+            _ if has_exited && tracer.has_left_data() => Ended::ByTracer(Stopped::Abandoned),
+            Some(EarlyEnd::Exit) | None => ended,
+        })
+    }
+
+    fn serve_to_end(&mut self) -> io::Result<Ended> {
         while !self.must_stop {
             let timeout = self.serve_children().filter(Duration::is_zero);
             // The guard closes the pipe before its first signal.
@@ -143,10 +166,28 @@ impl Supervisor {
             }
         }
         self.exits.clear();
+        let is_ending = self.tracer.as_ref().and_then(Tracer::early_end).is_some();
         match self.stop {
-            StopRules::Ordered(signal) => ordered_stop::run(&mut self, signal).map(Ended::Judged),
+            StopRules::Ordered(_) if is_ending => self.wait_for_child(),
+            StopRules::Ordered(signal) => ordered_stop::run(self, signal).map(Ended::Judged),
             StopRules::ByGuard => self.reap_all(),
-            StopRules::Old(stop) => stop.run(&mut self),
+            StopRules::Old(stop) => stop.run(self),
+        }
+    }
+
+    /// Lets init report the exit of a program for whose end the tracer has closed the pipe.
+    fn wait_for_child(&mut self) -> io::Result<Ended> {
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        loop {
+            let timeout = self.serve_children();
+            if let Some(status) = self.status {
+                return Ok(Ended::ByItself(status));
+            }
+            let left = deadline.checked_duration_since(Instant::now());
+            let Some(timeout) = timeout.zip(left).map(|(timeout, left)| timeout.min(left)) else {
+                return Ok(Ended::Killed);
+            };
+            self.sleep(Some(timeout))?;
         }
     }
 
@@ -154,7 +195,7 @@ impl Supervisor {
         matches!(self.stop, StopRules::ByGuard)
     }
 
-    fn reap_all(mut self) -> io::Result<Ended> {
+    fn reap_all(&mut self) -> io::Result<Ended> {
         while let Some(timeout) = self.serve_children() {
             self.exits.clear();
             self.sleep(Some(timeout))?;

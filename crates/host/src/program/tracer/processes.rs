@@ -17,7 +17,7 @@ use super::{
 use crate::program::{
     descendants::{kill_tree, name_of},
     edition::Behaviour,
-    exits::RunningProcess,
+    exits::{EarlyEnd, FAULTS, RunningProcess},
     notices::print_line,
 };
 use nix::unistd::{Pid, close};
@@ -42,6 +42,9 @@ pub(super) struct Processes {
     stopping: Option<Stopping>,
     /// Whether the replica must still learn of the program's end.
     announces_end: bool,
+    pub(super) early_end: Option<EarlyEnd>,
+    /// Whether its first process has ended before another one that may hold data.
+    pub(super) has_left_data: bool,
 }
 
 impl Processes {
@@ -59,6 +62,8 @@ impl Processes {
             parents: Parents::default(),
             stopping: None,
             announces_end: program.announces_end,
+            early_end: None,
+            has_left_data: false,
         }
     }
 
@@ -141,7 +146,9 @@ impl Processes {
             Some(Effect::Retires(status) | Effect::Ends(status)) => status,
         };
         let name = name_of(self.family.first.unwrap_or_default());
-        self.end_all(&format!("(the first process {name:?} ended with {status})"));
+        let is_fault = FAULTS.contains(&signal) && signal != libc::SIGBUS;
+        let cause = if is_fault { EarlyEnd::Fault } else { EarlyEnd::Loss };
+        self.end_all(cause, &format!("(the first process {name:?} ended with {status})"));
         0
     }
 
@@ -149,6 +156,10 @@ impl Processes {
     pub(super) fn before_exit(&mut self, thread: Thread, status: ExitStatus) {
         if !status.success() {
             self.family.note_name(thread);
+        }
+        if self.family.first == Some(thread.0.as_raw()) {
+            let mut others = self.family.members.iter().filter(|(id, _)| **id != thread.0.as_raw());
+            self.has_left_data = others.any(|(_id, member)| member.holds_data);
         }
         if let Some(stopping) = &mut self.stopping
             && let Some(process) = self.family.process_of(thread)
@@ -182,11 +193,14 @@ impl Processes {
     fn check_loss(&mut self, thread: Thread, status: ExitStatus) {
         // A process keeps its sockets until its leader has passed this point too.
         if [Some(self.init), self.family.first].contains(&Some(thread.0.as_raw())) {
+            if self.announces_end && self.stopping.is_none() {
+                self.early_end.get_or_insert(EarlyEnd::Exit);
+            }
             self.announce_end();
         }
         if let Some(signal) = self.deaths.on_exit(thread, status.into_raw()) {
             let name = name_of(thread.process().unwrap_or(thread).0.as_raw());
-            return self.end_all(&format!(
+            return self.end_all(EarlyEnd::Loss, &format!(
                 "(the machine ended the process {name:?} with signal {signal}; check its memory and disk)"
             ));
         }
@@ -198,7 +212,7 @@ impl Processes {
             && self.crashes.on_exit(member, status)
         {
             let name = member.name.clone();
-            self.end_all(&format!(
+            self.end_all(EarlyEnd::Crash, &format!(
                 "(the server {name:?} ended with {status}, and may have lost data; `keep_killed` \
                  would accept that)"
             ));
@@ -214,7 +228,10 @@ impl Processes {
         }
     }
 
-    fn end_all(&mut self, reason: &str) {
+    fn end_all(&mut self, cause: EarlyEnd, reason: &str) {
+        // A fault during a stop has cut a save short.
+        let cause = if self.stopping.is_some() { EarlyEnd::Loss } else { cause };
+        self.early_end = self.early_end.max(Some(cause));
         self.announce_end();
         self.deaths.is_over = true;
         kill_tree(self.init);

@@ -208,6 +208,12 @@ impl Timers {
         self.file.orders.as_fd()
     }
 
+    /// Leaves a last report without any deadline.
+    pub(super) fn withdraw(&self) {
+        // The file's pages exist already, so this write cannot lack room.
+        let _ = self.file.report(Vec::new(), false);
+    }
+
     /// Fires the timer that the next order names, if it is still pending.
     pub(super) fn serve_order(&mut self) -> Option<()> {
         let order = self.file.take_order()?;

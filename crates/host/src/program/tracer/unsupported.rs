@@ -2,7 +2,7 @@
 
 use super::{
     clock_file::TimeFiles,
-    exits::RunningProcess,
+    exits::{EarlyEnd, RunningProcess},
     messages::{GuardMessage, TracedProgram},
 };
 use std::{
@@ -33,6 +33,16 @@ impl Tracer {
     pub(super) fn hold_timers(&mut self, _is_held: bool) {}
 
     pub(super) fn serve_order(&mut self) {}
+
+    pub(super) fn early_end(&self) -> Option<EarlyEnd> {
+        match *self {}
+    }
+
+    pub(super) fn has_left_data(&self) -> bool {
+        match *self {}
+    }
+
+    pub(super) fn on_early_end(&mut self) {}
 
     pub(super) fn begin_stop(&mut self) -> Option<i32> {
         match *self {}
