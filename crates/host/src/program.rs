@@ -93,7 +93,7 @@ pub use rules::{
     users::{Organisation, UserRules},
     volumes::ImageRules,
 };
-pub(crate) use running::{ClockView, Pace, Timeline, VersionRules};
+pub(crate) use running::{ClockView, Health, Pace, Timeline, VersionRules};
 pub use running::{
     Program, SETTLE_FACTOR,
     one_off::OneOffResult,

@@ -396,6 +396,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          over. One such wait timed out. Requests do not wait again until the program has rested, \
          so its background work can make instances differ meanwhile. Split a long job, stop a \
          thread that spins, or raise that limit.";
+    "program-stalled":
+        "Under the mechanism `settle`, requests and timers wait until all of the program's threads \
+         sleep. For three times `copy.call_timeout_ms`, one thread has neither slept nor used a \
+         processor, as when it waits for a disk that hangs. Check the disk, and restart the \
+         replica. If each replay stalls again, `quorate deploy --again` restarts the program from \
+         its files.";
     "program-keeps-failing":
         "The program has crashed or hung at each of its last requests. It may have used something \
          up, such as a pool of connections or its heap, and each restore replays the requests \

@@ -3,6 +3,7 @@
 mod catch_up;
 mod diagnosis;
 mod further;
+mod health;
 mod idle;
 mod jobs;
 mod mailbox;
@@ -19,6 +20,7 @@ mod timeline;
 mod version_rules;
 mod wiring;
 
+pub(crate) use health::Health;
 pub use settling::SETTLE_FACTOR;
 pub(crate) use timeline::{ClockView, Pace, Timeline};
 pub(crate) use version_rules::VersionRules;
@@ -119,8 +121,8 @@ impl ProgramPlan {
         Ok(parts_of(self)?.iter().filter_map(overlay_of).collect())
     }
 
-    async fn timeline(&self, wiring: &Wiring) -> Option<Timeline> {
-        let timeline = self.rules().has(Mechanism::Timers).then(|| Timeline::of(self))?;
+    async fn timeline(&self, wiring: &Wiring, health: Health) -> Option<Timeline> {
+        let timeline = self.rules().has(Mechanism::Timers).then(|| Timeline::of(self, health))?;
         timeline.lock().await.settler.add_process(wiring.process());
         Some(timeline)
     }
@@ -170,6 +172,7 @@ pub struct Program {
     last_seed: Digest,
     /// `None` without `--mail`. It outlasts only the stop for a switch.
     mailbox: Option<Mailbox>,
+    health: Health,
 }
 
 #[derive(Debug)]
@@ -205,6 +208,7 @@ impl Program {
             skips_waits: true,
             last_seed: Digest::ZERO,
             mailbox: None,
+            health: Health::default(),
         }
     }
 
@@ -262,7 +266,7 @@ impl Program {
         // All folders are checked before any process runs.
         let prepare_all = |_plan: &ProgramPlan| parts.into_iter().map(Part::prepare).collect();
         let mut prepared: Vec<PreparedPart> = self.in_background(prepare_all).await?;
-        self.timeline = self.plan.timeline(&self.wiring).await;
+        self.timeline = self.plan.timeline(&self.wiring, self.health.clone()).await;
         prepared.iter_mut().for_each(|part| part.timeline.clone_from(&self.timeline));
         let one_off = once.and_then(|once| Some((once, prepared.pop()?)));
         let earlier = prepared.iter().take_while(|image| image.part.is_further()).count();
@@ -306,7 +310,7 @@ impl Program {
         if self.timeline.is_some() || !self.plan.rules().has(Mechanism::Settle) {
             return None;
         }
-        let mut settler = Settler::new(self.plan.notices.clone());
+        let mut settler = Settler::new(self.plan.notices.clone(), self.health.clone());
         self.further.parts().iter().chain([own]).for_each(|part| settler.add(part));
         settler.add_process(self.wiring.process());
         Some(settler)
@@ -500,6 +504,10 @@ impl Program {
         &self.plan
     }
 
+    pub(crate) fn health(&self) -> Health {
+        self.health.clone()
+    }
+
     pub(crate) fn was_called(&self) -> bool {
         self.was_called
     }
@@ -585,6 +593,7 @@ impl Program {
         self.further = FurtherImages::default();
         self.wiring = Wiring::default();
         self.timeline = None;
+        self.health.clear();
     }
 
     fn guard_id(&self) -> Option<i32> {

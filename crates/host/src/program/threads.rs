@@ -76,6 +76,17 @@ struct Thread {
     heat: u8,
     /// How it slept when its children were last listed.
     listed: Option<Sleep>,
+    /// Whether it had a processor at its last look, or waited for one.
+    is_running: bool,
+}
+
+/// Why a test has found no rest.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Obstacle {
+    /// A thread uses a processor, or has just done so.
+    Working,
+    /// A thread of this process waits for a disk, or cannot be examined.
+    Stuck { process: i32 },
 }
 
 /// What a pass finds.
@@ -127,11 +138,12 @@ impl Thread {
     /// Reads the state first. A thread that wakes after that changes its counters before it sleeps.
     fn look(&mut self, bytes: &mut Vec<u8>) -> io::Result<Option<Sleep>> {
         self.read(Page::Stat, bytes)?;
-        let Stat { is_busy, threads, start, shows_wchan } =
+        let Stat { is_running, is_busy, threads, start, shows_wchan } =
             Stat::parse(bytes).ok_or(Errno::SRCH)?;
         if *self.start.get_or_insert(start) != start {
             return Err(Errno::SRCH.into());
         }
+        self.is_running = is_running;
         if is_busy {
             return Ok(None);
         }
@@ -166,8 +178,9 @@ impl Thread {
 
 #[derive(Debug, Eq, PartialEq)]
 struct Stat {
-    /// Whether it runs (`R`), or waits for a disk (`D`). One that a signal or the tracer has stopped
-    /// (`t`) sleeps, because the tracer is busy whenever it owes an answer.
+    is_running: bool,
+    /// Whether it runs (`R`), or waits for a disk (`D`). One that a signal or the tracer has
+    /// stopped (`t`) sleeps, because the tracer is busy whenever it owes an answer.
     is_busy: bool,
     threads: usize,
     start: u64,
@@ -186,7 +199,7 @@ impl Stat {
         let shows_wchan = columns.nth(WCHAN_COLUMN - START_COLUMN - 1)? != "0";
         let shows_wchan = shows_wchan && matches!(state, "S" | "t");
         let is_busy = matches!(state, "R" | "D") || state == "t" && !shows_wchan;
-        Some(Self { is_busy, threads, start, shows_wchan })
+        Some(Self { is_running: state == "R", is_busy, threads, start, shows_wchan })
     }
 }
 
@@ -207,6 +220,8 @@ pub(super) struct Threads {
     open_max: usize,
     /// Whether a thread has exited since the last listing. Its children have another parent then.
     has_orphans: bool,
+    /// Why the last test has found no rest.
+    obstacle: Obstacle,
     bytes: Vec<u8>,
 }
 
@@ -214,7 +229,18 @@ impl Threads {
     pub(super) fn new() -> Self {
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let open_max = usize::try_from(descriptors / DESCRIPTORS_PER_OPEN_THREAD).unwrap_or(0);
-        Self { known: BTreeMap::new(), open_max, has_orphans: false, bytes: Vec::new() }
+        Self {
+            known: BTreeMap::new(),
+            open_max,
+            has_orphans: false,
+            obstacle: Obstacle::Working,
+            bytes: Vec::new(),
+        }
+    }
+
+    /// Returns why the last test has found no rest.
+    pub(super) fn obstacle(&self) -> Obstacle {
+        self.obstacle
     }
 
     pub(super) fn add_process(&mut self, process: u32) {
@@ -223,6 +249,7 @@ impl Threads {
 
     /// Returns whether all rest now. `may_rest` is asked while they sleep.
     pub(super) fn are_idle(&mut self, may_rest: impl Fn() -> bool) -> bool {
+        self.obstacle = Obstacle::Working;
         for _attempt in 0..ATTEMPTS_MAX {
             if self.pass(Thread::may_have_run) == Outcome::Busy {
                 return false;
@@ -252,6 +279,9 @@ impl Threads {
                 Err(_) => outcome = Outcome::Busy,
             }
             if outcome == Outcome::Busy {
+                if !thread.is_running {
+                    self.obstacle = Obstacle::Stuck { process: thread.process };
+                }
                 break;
             }
         }
@@ -280,7 +310,10 @@ impl Threads {
                     self.has_orphans = true;
                     return Ok(true);
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.obstacle = Obstacle::Stuck { process: thread.process };
+                    return Err(error);
+                }
             }
         }
         self.has_orphans = false;
@@ -295,6 +328,7 @@ impl Threads {
                 self.add(process, id);
             }
             if self.known.len() == before {
+                self.obstacle = Obstacle::Stuck { process };
                 return Err(io::Error::other("a thread was not listed"));
             }
         }
@@ -312,6 +346,7 @@ impl Threads {
                 sleep: None,
                 heat: HEAT,
                 listed: None,
+                is_running: false,
             });
         }
     }
@@ -385,7 +420,8 @@ os.mkdir('done'); time.sleep(600)";
         for (name, state, is_busy) in [("a) R", "S", false), ("a) S", "D", true), ("", "t", false)]
         {
             let line = format!("7 ({name}) {state}{0} 3 0 55{0}", " 1".repeat(16));
-            let expected = Stat { is_busy, threads: 3, start: 55, shows_wchan: !is_busy };
+            let shows_wchan = !is_busy;
+            let expected = Stat { is_running: false, is_busy, threads: 3, start: 55, shows_wchan };
             assert_eq!(Stat::parse(line.as_bytes()), Some(expected));
         }
         assert_eq!(counters(b"15 99 2\n"), Some([15, 2]));

@@ -538,6 +538,7 @@ impl OwnProgram {
 
     fn connect(&self, address: InstanceAddress, instance: &mut ServiceInstance) {
         self.metrics.publish_address(&address);
+        self.metrics.publish_health(self.process.health());
         self.metrics.publish_stranded(StrandedFiles::of(self.process.plan()));
         if let Some(pause) = self.metrics.switch.on_started()
             && pause > SLOW_PAUSE

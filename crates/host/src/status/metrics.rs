@@ -11,9 +11,9 @@ use super::{
     timer_status::TimerStatus,
     vote_status::VoteStatus,
 };
-use crate::program::InstanceAddress;
+use crate::program::{Health, InstanceAddress};
 use crate::{CheckpointStatus, DiskMargin, SwitchTime, program::states::StrandedFiles};
-use quorate_gateway::{Audience, DifferenceStatus, ProgramWarning, codes};
+use quorate_gateway::{Audience, DifferenceStatus, Problem, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
 use quorate_system::metrics::Counter;
 use quorate_system::{locked, metrics::Exposition};
@@ -115,6 +115,7 @@ struct Published {
     was_called: bool,
     /// What its image could not see at its last start.
     stranded: StrandedFiles,
+    health: Health,
     /// How the instance's replay differs from the log.
     findings: Option<ReplayFindings>,
     /// The entry whose request the replay needs and the log lacks.
@@ -309,6 +310,17 @@ impl InstanceMetrics {
         let is_long = locked(&self.published).replay_time > REPLAY_TIME_MAX;
         is_long
             .then(|| ProgramWarning { code: "replay-long".to_owned(), reason: reason.to_owned() })
+    }
+
+    pub(crate) fn publish_health(&self, health: Health) {
+        locked(&self.published).health = health;
+    }
+
+    /// Returns what keeps a program that runs from doing its job.
+    pub fn program_problems(&self, audience: Audience) -> Vec<Problem> {
+        let mut problems = locked(&self.published).health.problems(audience);
+        problems.extend(self.failed_calls().problem());
+        problems
     }
 
     pub(crate) fn publish_stranded(&self, stranded: StrandedFiles) {

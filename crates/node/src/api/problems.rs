@@ -18,8 +18,9 @@ impl Node {
         let instance = instance.and_then(Problem::of_instance);
         let certificate = self.tls.as_ref().and_then(Tls::problem);
         let hold = self.status.instance().and_then(|instance| instance.votes.problem(audience));
-        let outage = self.status.instance().and_then(|it| it.failed_calls().problem());
-        let problems = outage.into_iter().chain(instance).chain(self.problems_of_machine());
+        let outage = self.status.instance().map(|it| it.program_problems(audience));
+        let problems =
+            outage.into_iter().flatten().chain(instance).chain(self.problems_of_machine());
         problems.chain(certificate).chain(hold).collect()
     }
 

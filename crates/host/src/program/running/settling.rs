@@ -1,6 +1,6 @@
 //! The mechanism `settle`: a request waits until the program has finished the last one's work.
 
-use super::{output::OutputProbe, part::RunningPart};
+use super::{health::Health, output::OutputProbe, part::RunningPart};
 use crate::program::{Notice, NoticeBoard, threads::Threads};
 use quorate_system::Child;
 use std::time::Duration;
@@ -64,10 +64,11 @@ pub(super) struct Settler {
     /// During a start, no wait gives up before this.
     pub(super) start_deadline: Option<Instant>,
     pub(super) notices: NoticeBoard,
+    health: Health,
 }
 
 impl Settler {
-    pub(super) fn new(notices: NoticeBoard) -> Self {
+    pub(super) fn new(notices: NoticeBoard, health: Health) -> Self {
         Self {
             threads: Threads::new(),
             outputs: Vec::new(),
@@ -75,6 +76,7 @@ impl Settler {
             call_timeout: CALL_TIMEOUT,
             start_deadline: None,
             notices,
+            health,
         }
     }
 
@@ -95,7 +97,10 @@ impl Settler {
     }
 
     pub(super) fn is_idle(&mut self) -> bool {
-        self.threads.are_idle(|| self.outputs.iter().all(OutputProbe::is_drained))
+        let is_idle = self.threads.are_idle(|| self.outputs.iter().all(OutputProbe::is_drained));
+        let obstacle = (!is_idle).then(|| self.threads.obstacle());
+        self.health.note_test(obstacle, self.call_timeout * SETTLE_FACTOR, Instant::now());
+        is_idle
     }
 
     pub(super) fn has_given_up(&self) -> bool {

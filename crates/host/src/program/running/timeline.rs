@@ -46,6 +46,7 @@
 
 use super::{
     catch_up::{CatchUp, LEAD, next_step},
+    health::Health,
     part::RunningPart,
     settling::{Settler, pause_after},
 };
@@ -116,7 +117,7 @@ impl ClockView {
 
 impl Timeline {
     /// Begins at the agreed time of a program's start.
-    pub(super) fn of(plan: &ProgramPlan) -> Self {
+    pub(super) fn of(plan: &ProgramPlan, health: Health) -> Self {
         let now = since_epoch().as_millis() as u64;
         let start = Duration::from_millis(plan.agreed.as_ref().map_or(now, |all| all.start_ms));
         // Otherwise a job that was due just after a switch would run on both sides of it.
@@ -124,7 +125,7 @@ impl Timeline {
         Self(Arc::new(Mutex::new(Timers {
             time: LoggedTime { now: start + lead + STEADY_OFFSET, of_files: start, start },
             guards: Vec::new(),
-            settler: Settler::new(plan.notices.clone()),
+            settler: Settler::new(plan.notices.clone(), health),
             last_rest: None,
             behaviour: plan.behaviour(),
         })))

@@ -1,0 +1,107 @@
+//! Shows other threads what keeps a running program from doing its job.
+
+use crate::program::{descendants::name_of, threads::Obstacle};
+use quorate_gateway::{Audience, Problem};
+use quorate_system::locked;
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// The findings about one start of a program.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Health(Arc<Mutex<Findings>>);
+
+#[derive(Debug, Default)]
+struct Findings {
+    unrest: Option<Unrest>,
+}
+
+/// A series of tests that have found no rest.
+#[derive(Debug)]
+struct Unrest {
+    since: Instant,
+    /// Whether it has lasted for as long as a wait may take.
+    is_overdue: bool,
+    /// How many more tests have found a thread that does no work than one that does.
+    stuck_lead: i64,
+    /// The process of the last such thread.
+    process: String,
+}
+
+impl Health {
+    /// Notes what a test for rest has found. A wait may take `limit`.
+    pub(super) fn note_test(&self, obstacle: Option<Obstacle>, limit: Duration, now: Instant) {
+        let unrest = &mut locked(&self.0).unrest;
+        let Some(obstacle) = obstacle else { return *unrest = None };
+        let first = Unrest { since: now, is_overdue: false, stuck_lead: 0, process: String::new() };
+        let unrest = unrest.get_or_insert(first);
+        unrest.is_overdue = now >= unrest.since + limit;
+        match obstacle {
+            Obstacle::Working => unrest.stuck_lead -= 1,
+            Obstacle::Stuck { process } => {
+                unrest.stuck_lead += 1;
+                if unrest.is_overdue {
+                    unrest.process = name_of(process);
+                }
+            }
+        }
+    }
+
+    /// Forgets all findings, because the program has been stopped.
+    pub(super) fn clear(&self) {
+        *locked(&self.0) = Findings::default();
+    }
+
+    pub(crate) fn problems(&self, audience: Audience) -> Vec<Problem> {
+        Vec::from_iter(locked(&self.0).unrest.as_ref().and_then(|it| it.problem(audience)))
+    }
+}
+
+impl Unrest {
+    fn problem(&self, audience: Audience) -> Option<Problem> {
+        // A program can give its processes any name, also a user's.
+        let process = match audience {
+            Audience::Operators => format!("its process {:?}", self.process),
+            _ => "one of its processes".to_owned(),
+        };
+        let reason = format!(
+            "the program has found no rest for three call timeouts, although {process} does no \
+             work, so its timers are late; check this machine's disk, and restart the replica. If \
+             that does not help, a quorum of operators runs `quorate deploy --again`"
+        );
+        let problem = Problem { code: "program-stalled".to_owned(), reason, fails_check: true };
+        (self.is_overdue && self.stuck_lead > 0).then_some(problem)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_wait_is_a_problem_unless_the_program_mostly_works_and_only_until_it_rests() {
+        let stuck = Some(Obstacle::Stuck { process: std::process::id().cast_signed() });
+        let working = Some(Obstacle::Working);
+        let start = Instant::now();
+        for (tests, is_stalled) in [
+            (&[stuck, stuck][..], false),
+            (&[stuck, working, stuck], true),
+            (&[working, working, stuck], false),
+            (&[stuck, stuck, stuck, None], false),
+            (&[stuck, None, stuck, stuck], false),
+        ] {
+            let health = Health::default();
+            for (obstacle, seconds) in tests.iter().zip((0..).step_by(10)) {
+                let now = start + Duration::from_secs(seconds);
+                health.note_test(*obstacle, Duration::from_secs(15), now);
+            }
+            let problems = health.problems(Audience::Operators);
+            assert_eq!(problems.iter().any(|it| it.fails_check), is_stalled, "{tests:?}");
+            let names_it = |problem: &Problem| problem.reason.contains("quorate_host");
+            assert!(problems.iter().all(names_it));
+            assert!(!health.problems(Audience::Public).iter().any(names_it));
+        }
+    }
+}
