@@ -341,7 +341,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "program-writes-outside-volumes":
         "Only an image's volumes are kept, and requests have changed files elsewhere. A rehearsal \
          then stops each switch that would lose them, unless they are a cache. If they are \
-         data, deploy the image with --edition 5 --volume /PATH, which keeps them. With layer 2, \
+         data, deploy the image with --edition 6 --volume /PATH, which keeps them. With layer 2, \
          export them first, and import them again. A volume keeps its files when the image \
          changes, so it should hold no code. The operations listener and the log name the folder. \
          /tmp, /run, logs and folders named `cache` or `sessions` cause no warning.";
@@ -359,7 +359,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          times that, every instance would have been restored. Make the request faster, raise the \
          timeout, or name it in `read_routes` if it changes nothing.";
     "program-old-edition":
-        "This version of the program has an edition before 5. Every user of the machine can then \
+        "This version of the program has an edition before 6. A service that exits then stops the \
+         whole program, and an image's visitors come from a private address. Before edition 5, \
+         every user of the machine can \
          reach it and its databases, each instance repeats its outside calls, clients can compute \
          Quorate-Seed, responses lose headers that are not ASCII, and no proxy header says that a \
          client is distant. Before edition 4, checkpoints can keep a save that was cut short, or \
@@ -368,14 +370,14 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          that timed out, but replays skip it. If it changed anything, the program may never \
          restart. Under edition 0, Python and Node processes with the same command also draw the \
          same random values, unless they handle the request themselves. Upgrade all replicas and \
-         sequencers. Then each operator runs `quorate deploy --edition 5` with the running \
+         sequencers. Then each operator runs `quorate deploy --edition 6` with the running \
          version's command line, and its files or image. Replace the secrets that came from \
          Quorate-Seed alone, and after edition 0 those that scripts drew.";
     "program-old-folder-rules":
         "This version of the program lacks folder preservation. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \
          links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
-         --edition 5` with the command line and the files.";
+         --edition 6` with the command line and the files.";
     "program-server-crashed":
         "A process of the program that listened on a socket has ended with an error or a fault, and \
          the program went on. What that server held only in memory is lost at the next checkpoint. \

@@ -424,7 +424,7 @@ fn check_own_options(members: &Consortium<'_>, url: &str) {
         "{notes}"
     );
     let written = fs::read_to_string(members.user.path(&config(0))).unwrap();
-    for text in ["call_timeout_ms = 70000", "certify_timeout_ms = 75000", "/count", "edition-5"] {
+    for text in ["call_timeout_ms = 70000", "certify_timeout_ms = 75000", "/count", "edition-6"] {
         assert!(written.contains(text), "{written}");
     }
 }

@@ -6,15 +6,15 @@
 //! joins later may need `counter_identity`.
 //!
 //! - With `request_rules = 1`, the chain gets the rules for the signer.
-//! - With `edition = 5`, the chain gets the highest edition in any replica's file, unless
+//! - With `edition = 6`, the chain gets the highest edition in any replica's file, unless
 //!   `--edition` names another.
 //! - With `hardening = 2`, the chain gets hardening.
 //!
 //! It also has `aggregate`, its key for aggregate proofs.
 //!
-//! Files of 0.8.0 have `edition = 4`, so with only those the chain gets that edition. One newer
-//! file gives edition 5, and all members then need a release that has it. `init --member` refuses
-//! files of 0.7.0 or earlier.
+//! Files of 0.8.0 have `edition = 4`, and those of 0.9.0 have 5. With only those, the chain gets
+//! that edition. One newer file gives edition 6, and all members then need a release that has it.
+//! `init --member` refuses files of 0.7.0 or earlier.
 
 use super::{JointSetupError, NewMember, contact::Contact};
 use crate::{

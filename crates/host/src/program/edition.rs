@@ -20,7 +20,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The edition of new chains.
-pub(crate) const NEWEST: u8 = 5;
+pub(crate) const NEWEST: u8 = 6;
 
 /// What decides on a version's behaviour.
 #[derive(Clone, Copy, Debug, Default)]

@@ -21,8 +21,10 @@ const FROM_EDITION_4: &str = "warning: from edition 4 on, only the first process
     signal, and the crash of a server ends the program. An edition cannot be lowered, so make a \
     backup, and run `quorate doctor determinism` first";
 const FROM_EDITION_5: &str = "warning: from edition 5 on, X-Forwarded-For names one distant \
-    address for all clients. All members must be upgraded before a quorum accepts this, and an \
-    edition cannot be lowered";
+    address for all clients";
+const FROM_EDITION_6: &str = "warning: from edition 6 on, an image's visitors come from a public \
+    address, so a framework that trusts only private proxies must trust 192.88.99.1. All members \
+    must be upgraded before a quorum accepts this, and an edition cannot be lowered";
 const OWN_NETWORK: &str = "warning: from edition 5 on, `namespaces` includes a network that \
     nothing leaves. Images reach each other by name, and no longer at localhost, so each server \
     must listen on 0.0.0.0";
@@ -153,7 +155,7 @@ fn unchecked(member: &Endpoint, asked: &ProfileChange) -> Option<String> {
 
 /// Whether a member of the previous release could not run a version with these rules.
 fn may_be_unknown(asked: &ProfileChange) -> bool {
-    asked.edition > Profile::OFFERED_EDITION_MIN
+    asked.edition >= Profile::NEWEST.edition
 }
 
 fn check(
@@ -188,7 +190,14 @@ fn check(
 }
 
 fn notes_on_raising(from: u8, to: u8, has_image: bool) -> String {
-    let notes = [AFTER_EDITION_0, FROM_EDITION_2, FROM_EDITION_3, FROM_EDITION_4, FROM_EDITION_5];
+    let notes = [
+        AFTER_EDITION_0,
+        FROM_EDITION_2,
+        FROM_EDITION_3,
+        FROM_EDITION_4,
+        FROM_EDITION_5,
+        FROM_EDITION_6,
+    ];
     let notes = notes.into_iter().zip(1..).chain(has_image.then_some((IMAGES_FROM_EDITION_4, 4)));
     let passed = notes.filter(|(_, edition)| from < *edition && *edition <= to);
     Vec::from_iter(passed.map(|(note, _)| note)).join("\n")
@@ -207,6 +216,7 @@ mod tests {
         assert_eq!(notes_on_raising(2, 3, true), FROM_EDITION_3);
         assert_eq!(notes_on_raising(3, 4, false), FROM_EDITION_4);
         assert_eq!(notes_on_raising(4, 5, true), FROM_EDITION_5);
+        assert_eq!(notes_on_raising(5, 6, true), FROM_EDITION_6);
         assert!(notes_on_raising(3, 4, true).ends_with(IMAGES_FROM_EDITION_4));
     }
 
@@ -231,7 +241,7 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap().to_string();
         let member = parse_url(&format!("http://{address}")).unwrap().endpoint;
-        for (edition, is_named) in [(0, false), (4, false), (5, true)] {
+        for (edition, is_named) in [(0, false), (5, false), (6, true)] {
             let asked = ProfileChange { edition, ..ProfileChange::default() };
             let notes = check_sequencer(&member, &Authorities::of_system(), &asked).await.unwrap();
             assert_eq!(notes.concat().contains(&address), is_named);

@@ -89,7 +89,7 @@ fn start_with_a_hold() -> Option<(Fixture, Dev)> {
     Some((fixture, dev))
 }
 
-const ADVICE: &str = "--edition 5 --volume /srv";
+const ADVICE: &str = "--edition 6 --volume /srv";
 
 #[test]
 #[ignore = "long"]

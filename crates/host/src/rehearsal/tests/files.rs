@@ -70,7 +70,7 @@ async fn an_upload_outside_the_volumes_is_lost_but_a_cache_is_not() {
     {
         let held = fault(verdict);
         assert_eq!(held.text, "requests have changed /srv/uploads, outside the volumes");
-        assert!(held.remedy().unwrap().contains("`--edition 5 --volume /srv/uploads`"));
+        assert!(held.remedy().unwrap().contains("`--edition 6 --volume /srv/uploads`"));
     }
 }
 
