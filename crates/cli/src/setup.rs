@@ -245,7 +245,7 @@ impl ProgramArguments {
         let env_file = self.variables()?.map(|file| file.hash());
         let further = table.further_images();
         let with = FurtherImage::inherit(&self.image.further()?.rules, &further);
-        let bundle = self.application().map(|application| application.bundle.hash());
+        let bundle = self.application().map(|it| it.bundle.in_edition(first.edition).hash());
         let has_other_services =
             bundle != first.bundle_hash() || has_other_root || with != Ok(further.clone());
         let own = [

@@ -10,9 +10,9 @@ pub(crate) const OWN: &str = "x-quorate";
 
 pub(crate) const HONOURED: &str = "image pull_policy command entrypoint environment env_file user \
     working_dir stop_signal ports expose depends_on links hostname container_name networks volumes \
-    tmpfs configs secrets profiles";
+    tmpfs configs secrets profiles restart";
 
-pub(crate) const IGNORED: &str = "restart logging label* annotations attach develop tty stdin_open \
+pub(crate) const IGNORED: &str = "logging label* annotations attach develop tty stdin_open \
     init read_only stop_grace_period cap_drop group_add dns*";
 
 pub(crate) const NOTED: &str = "healthcheck build security_opt extra_hosts cap_add sysctls cpu* \
@@ -92,8 +92,9 @@ impl Item<'_> {
 pub(crate) fn check_service(name: &str, service: &Item<'_>) {
     let conditional = CONDITIONAL.map(|(key, _values)| key).join(" ");
     service.check_keys(&[HONOURED, IGNORED, NOTED, &conditional, OWN].join(" "));
-    for (key, _child) in service.entries().into_iter().filter(|(_key, child)| !child.is_empty()) {
+    for (key, child) in service.entries().into_iter().filter(|(_key, child)| !child.is_empty()) {
         match key {
+            "deploy" if child.entries().iter().all(|(key, _)| *key == "restart_policy") => {}
             "healthcheck" => service
                 .report
                 .note("no healthcheck runs, and a service is healthy once it has started", name),

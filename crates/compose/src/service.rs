@@ -9,7 +9,9 @@ use crate::{
     tree::{Place, Problem, Value},
     variables::Variables,
 };
-use quorate_host::program::{DumpScript, FurtherImage, ProfileChange, Service, split_command};
+use quorate_host::program::{
+    DumpScript, FurtherImage, ProfileChange, RestartPolicy, Service, split_command,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -58,6 +60,7 @@ impl DraftService {
             host_name: item.get("hostname").and_then(|name| host_name(&name, name.text()?)),
             aliases: read_aliases(item),
             mounts: BTreeMap::new(),
+            restart: read_restart(item),
         };
         let own_key = |key| own.as_ref()?.get(key);
         Self {
@@ -85,6 +88,36 @@ fn read_words(item: &Item<'_>) -> Vec<String> {
     match item.node.text() {
         Some(line) => item.accept(split_command(line)).unwrap_or_default(),
         None => item.texts(),
+    }
+}
+
+/// As in Docker Compose, `deploy.restart_policy` wins over `restart`.
+fn read_restart(service: &Item<'_>) -> RestartPolicy {
+    let of_deploy = service.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
+    let (item, text) = match of_deploy.filter(|policy| !policy.is_empty()) {
+        Some(policy) => {
+            policy.check_keys("condition delay max_attempts window");
+            let condition = policy.text_of("condition").unwrap_or("any");
+            let text =
+                format!("{condition}:{}", policy.text_of("max_attempts").unwrap_or_default());
+            (policy, text)
+        }
+        None => match service.get("restart").zip(service.text_of("restart")) {
+            Some((item, text)) => (item, text.to_owned()),
+            None => return RestartPolicy::No,
+        },
+    };
+    item.accept(parse_restart(&text.to_ascii_lowercase())).unwrap_or_default()
+}
+
+fn parse_restart(text: &str) -> Result<RestartPolicy, &'static str> {
+    const EXPECTED: &str = "expected no, always, unless-stopped, on-failure or on-failure:COUNT";
+    match text.split_once(':').unwrap_or((text, "")) {
+        ("no" | "none" | "false", _) => Ok(RestartPolicy::No),
+        ("always" | "unless-stopped" | "any", _) => Ok(RestartPolicy::Always),
+        ("on-failure", "") => Ok(RestartPolicy::OnFailure(0)),
+        ("on-failure", most) => most.parse().map(RestartPolicy::OnFailure).or(Err(EXPECTED)),
+        _ => Err(EXPECTED),
     }
 }
 

@@ -184,7 +184,8 @@ impl ProgramSpec {
         let dump = DumpRules::inherit(Some(asked.in_edition(edition)), None);
         let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
         let own_ports = self.own_ports.clone();
-        let bundle = self.bundle.as_ref().map(|bundle| bundle.hash().to_string());
+        let bundle =
+            self.bundle.as_ref().map(|bundle| bundle.in_edition(edition).hash().to_string());
         let base =
             Profile { mail: self.mail.clone(), users: self.users.clone(), ..Profile::NEWEST };
         Profile { edition, root, image, env_file, bundle, with, dump, own_ports, ..base }

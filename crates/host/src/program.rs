@@ -56,6 +56,7 @@ mod preload;
 mod process_status;
 pub mod report;
 mod request_starts;
+mod restart_policy;
 pub(crate) mod rules;
 mod running;
 pub(crate) mod sandbox;
@@ -82,6 +83,7 @@ pub use output_files::OutputFiles;
 pub use people::DOCTOR;
 pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders, readiness::Readiness};
 pub use port::Port;
+pub use restart_policy::RestartPolicy;
 pub use rules::{
     change::{Change, ProfileChange},
     dumps::DumpRules,

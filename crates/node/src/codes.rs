@@ -360,9 +360,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          timeout, or name it in `read_routes` if it changes nothing.";
     "program-old-edition":
         "This version of the program has an edition before 6. A service that exits then stops the \
-         whole program, and an image's visitors come from a private address. Before edition 5, \
-         every user of the machine can \
-         reach it and its databases, each instance repeats its outside calls, clients can compute \
+         whole program even under `settle` or `timers`, and an image's visitors come from a \
+         private address. Before edition 5, every user of the machine can reach it and its \
+         databases, each instance repeats its outside calls, clients can compute \
          Quorate-Seed, responses lose headers that are not ASCII, and no proxy header says that a \
          client is distant. Before edition 4, checkpoints can keep a save that was cut short, or \
          the files of a server that has crashed. Before edition 3, they also lose files named \
@@ -380,9 +380,14 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          --edition 6` with the command line and the files.";
     "program-server-crashed":
         "A process of the program that listened on a socket has ended with an error or a fault, and \
-         the program went on. What that server held only in memory is lost at the next checkpoint. \
-         From edition 4 on, such a crash ends the whole program, which then replays, unless \
-         `keep_killed` names its version.";
+         the program went on. What that server held only in memory is lost. Under `settle` or \
+         `timers`, such a crash ends its service, which starts again as `restart` says. Otherwise \
+         it ends the whole program, which then replays, unless `keep_killed` names its version.";
+    "program-service-ended":
+        "One of the program's services has exited, and the others go on. As under Docker, it starts \
+         again only as its `restart` says, and waits for up to a minute if it keeps exiting. Every \
+         checkpoint and deployment starts it too. Read its output with `quorate logs`. Then deploy \
+         the Compose file with `restart: always`, or with a corrected image.";
     "program-kills-at-stop":
         "At a checkpoint or deployment, one of the program's processes has sent SIGKILL to another, \
          as a supervisor does after its own timeout. The victim may not have saved. Raise that \
@@ -569,7 +574,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "A replica's service instance gave a different response than f+1 instances agreed on. That \
          does not prove that the replica is Byzantine: a program that depends on its clock, \
          randomness, hash seeds or threads does the same. If the instance is this replica's own, \
-         it is restored or fenced.";
+         it is restored or fenced, and data/outvoted.txt has the details.";
     "replay-differs":
         "The replica's instance replayed the log and answered a request differently, so its state \
          may lack a write and it does not serve. The replica tries again with longer waits, up to \

@@ -49,7 +49,7 @@ const PROGRAM_LAYERS: &str = "running output_files report system states confinem
                               store_folder plan address port error sandbox tracer clock_file \
                               preload request_starts mail_spool mail_file timer_file messages \
                               image_parts owners exceptions people rules subnet notices threads \
-                              descendants exits process_status files edition";
+                              descendants exits process_status restart_policy files edition";
 
 /// The modules of `audit`, likewise.
 const AUDIT_LAYERS: &str = "archive outsider export walk upstream shortcut program differences \

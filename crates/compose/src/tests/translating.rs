@@ -266,3 +266,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_restart_policy_enters_the_bundle_from_edition_6_on() {
+    use quorate_host::program::RestartPolicy::{Always, No, OnFailure};
+    let desktop = Desktop::new();
+    let read = |keys: &str| desktop.read(&format!("services: {{web: {{SHOP, {keys}}}}}"));
+    let plain = read("init: true").unwrap().bundle;
+    for (keys, policy) in [
+        ("restart: no", No),
+        ("restart: unless-stopped", Always),
+        ("restart: on-failure", OnFailure(0)),
+        ("restart: 'on-failure:3'", OnFailure(3)),
+        ("deploy: {restart_policy: {delay: 5s}}", Always),
+        ("restart: always, deploy: {restart_policy: {condition: none}}", No),
+        ("deploy: {restart_policy: {condition: on-failure, max_attempts: 2}}", OnFailure(2)),
+    ] {
+        let bundle = read(keys).unwrap().bundle;
+        assert_eq!(bundle.in_edition(6).service("web").unwrap().restart, policy, "{keys}");
+        assert_eq!(bundle.in_edition(5).hash(), plain.hash(), "{keys}");
+    }
+    assert!(!desktop.notes().contains("no effect"));
+    assert!(read("restart: sometimes").unwrap_err().contains("unless-stopped"));
+}

@@ -343,8 +343,9 @@ impl LateMember {
         // The gateway's timeout depends on these.
         let names = settings.get("copy.agree").and_then(|names| names.clone().try_into().ok());
         let rules = names.and_then(|names: Vec<String>| Profile::of_names(&names).ok());
+        let edition = rules.as_ref().map(|rules| rules.edition);
         let mechanisms = rules.map(|rules| rules.mechanisms).filter(|names| !names.is_empty());
-        let complete = |spec| ProgramSpec { call_timeout_ms, mechanisms, ..spec };
+        let complete = |spec| ProgramSpec { call_timeout_ms, mechanisms, edition, ..spec };
         Ok(ClusterPlan {
             dir: self.dir.clone(),
             name: name.to_owned(),

@@ -623,6 +623,15 @@ table! {
     ///
     /// **Go 1.27, with `go`:** It is edited like 1.26. Before, it ran unedited.
     edits_go_27: Edition(5),
+
+    // Edition 6.
+
+    /// Whether it goes on when one of its images exits, under `settle`.
+    ///
+    /// **An image's own exit, or the crash of its server.** It ends only that image, which may start
+    /// again (`crates/host/src/program/running/restarts.rs`). Before, the whole program ended, and
+    /// a bundle had no `restart`.
+    restarts_services: Images(6),
 }
 
 impl Behaviour {

@@ -206,6 +206,11 @@ pub(super) fn changes(home: &Path) -> PathBuf {
     private(home).join("changes")
 }
 
+/// Returns the folder that the kernel needs for one mount of an image's overlay.
+pub(super) fn overlay(home: &Path) -> PathBuf {
+    private(home).join("overlay")
+}
+
 pub(super) fn agreed(home: &Path) -> PathBuf {
     home.join("agreed")
 }
@@ -333,7 +338,7 @@ pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
     wait_for_guard(home)
 }
 
-fn wait_for_guard(home: &Path) -> Result<(), FilesError> {
+pub(super) fn wait_for_guard(home: &Path) -> Result<(), FilesError> {
     let path = lock(home);
     restore_permissions(&path, 0o600);
     restore_permissions(&log(home), 0o600);

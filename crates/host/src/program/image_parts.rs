@@ -49,6 +49,8 @@ pub(crate) struct ImageFolders {
     pub(crate) holds_further: bool,
     /// Whether `/etc/ld.so.preload` names the library for OpenSSL.
     pub(crate) keeps_libraries: bool,
+    /// Whether the overlay has the changes of an earlier run, and so the replica's files in `/etc`.
+    pub(crate) is_used: bool,
 }
 
 impl ImageFolders {

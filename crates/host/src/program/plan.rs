@@ -89,6 +89,14 @@ impl ProgramPlan {
         behaviour
     }
 
+    /// Whether it goes on when one of its services exits.
+    pub(crate) fn restarts_services(&self) -> bool {
+        let behaviour = self.behaviour();
+        behaviour.restarts_services
+            && behaviour.has_own_network
+            && self.rules().has(Mechanism::Settle)
+    }
+
     /// Returns the path at which the program sees its private folder.
     pub(crate) fn seen_home(&self) -> &Path {
         if self.rules().has(Mechanism::Namespaces) { Path::new(AGREED_HOME) } else { &self.home }

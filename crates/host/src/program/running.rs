@@ -13,6 +13,7 @@ mod own_state;
 mod part;
 mod port_watch;
 mod reachable;
+mod restarts;
 mod scripts;
 mod settling;
 mod timed;
@@ -47,6 +48,7 @@ use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart, RunningPart};
 use quorate_types::{Digest, UnixMillis};
+use restarts::Restartable;
 use settling::Settler;
 use std::{
     fmt::Display,
@@ -173,6 +175,8 @@ pub struct Program {
     /// `None` without `--mail`. It outlasts only the stop for a switch.
     mailbox: Option<Mailbox>,
     health: Health,
+    /// Why it has ended although all its guards may run: a service could not be restarted.
+    failure: Option<ProgramError>,
 }
 
 #[derive(Debug)]
@@ -209,6 +213,7 @@ impl Program {
             last_seed: Digest::ZERO,
             mailbox: None,
             health: Health::default(),
+            failure: None,
         }
     }
 
@@ -267,7 +272,13 @@ impl Program {
         let prepare_all = |_plan: &ProgramPlan| parts.into_iter().map(Part::prepare).collect();
         let mut prepared: Vec<PreparedPart> = self.in_background(prepare_all).await?;
         self.timeline = self.plan.timeline(&self.wiring, self.health.clone()).await;
-        prepared.iter_mut().for_each(|part| part.timeline.clone_from(&self.timeline));
+        let restarts = self.plan.restarts_services() && !self.is_worker;
+        for image in &mut prepared {
+            image.timeline.clone_from(&self.timeline);
+            if restarts && !image.part.runs_once() && image.part.image.is_some() {
+                image.restartable = Some(Restartable::new(image.part.clone(), self.health()));
+            }
+        }
         let one_off = once.and_then(|once| Some((once, prepared.pop()?)));
         let earlier = prepared.iter().take_while(|image| image.part.is_further()).count();
         let later = prepared.split_off(prepared.len().min(earlier + 1));
@@ -354,6 +365,7 @@ impl Program {
             self.stop().await;
             return Err(error);
         }
+        self.allow_exits();
         info!(at = %address, "the service's program runs");
         let guard = self.guard_id().filter(|_guard| self.wiring.is_on_machine());
         let open = guard.map(|guard| reachable::open_ports(guard, port, self.plan.rules()));
@@ -443,6 +455,9 @@ impl Program {
         {
             file_times.begin_request(Duration::from_millis(time.0));
         }
+        if !is_reading {
+            self.restart_services(time, seed).await;
+        }
         let Some(running) = &mut self.running else { return };
         running.own.on_request();
         self.further.on_request();
@@ -512,29 +527,49 @@ impl Program {
         self.was_called
     }
 
-    /// Returns the error if the program has exited by itself.
+    /// Returns the error if the program has ended by itself.
     pub fn try_wait(&mut self) -> Option<ProgramError> {
         let running = self.running.as_mut()?;
         // The end of a database explains that of its client.
         let of_further = self.wiring.try_wait().or_else(|| self.further.try_wait());
-        of_further.or_else(|| running.own.guard.has_exited().then(|| running.own.exit_error()))
+        of_further.or_else(|| running.own.try_wait()).or_else(|| self.failure.clone())
     }
 
     /// Returns the error if a further image or the name server has ended. The program's last answer
-    /// then counts for nothing, because it may only say that its database is gone.
-    pub(crate) async fn find_ended_image(&mut self) -> Option<ProgramError> {
+    /// then counts for nothing, because it may only say that its database is gone. If the program
+    /// outlives that image, this holds only for an answer that `has_failed`.
+    pub(crate) async fn find_ended_image(&mut self, has_failed: bool) -> Option<ProgramError> {
         let of_further = self.further.find_ended(self.running.as_ref()?.is_live).await;
-        of_further.or_else(|| self.wiring.try_wait())
+        let ended = of_further.or_else(|| self.wiring.try_wait()).or_else(|| self.failure.clone());
+        if ended.is_none() && has_failed { self.find_failed_server().await } else { ended }
     }
 
-    /// Waits until the program exits by itself. Never returns if it is not running.
+    /// Waits until the program ends by itself. Never returns if it is not running.
     pub async fn wait(&mut self) -> ProgramError {
-        let Some(running) = &mut self.running else { return std::future::pending().await };
+        self.wait_for_end(false).await
+    }
+
+    /// Like [`Self::wait`], but returns at any exit of its own image.
+    pub(crate) async fn wait_for_crash(&mut self) -> ProgramError {
+        self.wait_for_end(true).await
+    }
+
+    async fn wait_for_end(&mut self, counts_any_exit: bool) -> ProgramError {
+        let Some(RunningProgram { own, .. }) = &mut self.running else {
+            return std::future::pending().await;
+        };
+        if let Some(failure) = &self.failure {
+            return failure.clone();
+        }
+        let own_end = async {
+            own.guard.wait().await;
+            if counts_any_exit { own.exit_error() } else { own.wait().await }
+        };
         tokio::select! {
             biased;
             lost = self.wiring.wait() => lost,
             exit = self.further.wait() => exit,
-            () = running.own.guard.wait() => running.own.exit_error(),
+            exit = own_end => exit,
         }
     }
 
@@ -594,6 +629,7 @@ impl Program {
         self.wiring = Wiring::default();
         self.timeline = None;
         self.health.clear();
+        self.failure = None;
     }
 
     fn guard_id(&self) -> Option<i32> {

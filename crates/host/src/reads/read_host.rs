@@ -286,6 +286,9 @@ impl<D: Disk> Follower<D> {
             return;
         };
         running.program.begin_reads(first.time, first.seed).await;
+        if running.program.awaits_restart() {
+            return;
+        }
         // Some servers serve one connection at a time, so none stays open.
         running.client.disconnect();
         running.has_served = true;
@@ -296,7 +299,9 @@ impl<D: Disk> Follower<D> {
             async move { client?.call(&call).await.ok() }
         });
         answer_all(calls, reads.deadline, &mut reads.answers, || _ = self.drop_reads()).await;
-        if running.program.find_ended_image().await.is_some() {
+        if running.program.find_ended_image(false).await.is_some()
+            || running.program.awaits_restart()
+        {
             reads.answers.clear();
         }
     }

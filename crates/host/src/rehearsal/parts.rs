@@ -197,6 +197,7 @@ impl<D: Disk> RehearsalParts<D> {
             plan: &self.plan,
             last,
             lessons: locked(&self.instance.first.lessons).clone(),
+            has_old_failed: false,
             running: None,
             folders: None,
         })

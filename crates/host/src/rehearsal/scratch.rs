@@ -16,7 +16,7 @@ use crate::{
         states::{ScratchFiles, StartPoint},
         versions::ProgramVersions,
     },
-    status::{first_instance::ReplayLessons, state_loss::StateLoss},
+    status::{first_instance::ReplayLessons, full_disk::is_server_error, state_loss::StateLoss},
     switching::saving::try_stop,
 };
 use quorate_gateway::Audience;
@@ -60,6 +60,8 @@ pub(super) struct Scratch<'a, D> {
     pub(super) is_new_version: bool,
     pub(super) asks_dump: bool,
     pub(super) lessons: ReplayLessons,
+    /// Whether a service of the old version has failed. Those of the new one then may too.
+    pub(super) has_old_failed: bool,
     pub(super) running: Option<Running>,
     /// The folders of the last instance, even after its end.
     pub(super) folders: Option<InstanceFiles<'a>>,
@@ -252,6 +254,14 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         let started = async { program.wait_until_started(launched?).await }.await;
         // The running version has started in time before, so then only the machine is slow.
         let address = started.map_err(|error| blame(&error, self.is_new_version, &program))?;
+        if !matches!(origin, Origin::Saved(Side::New) | Origin::Empty(Side::New)) {
+            self.has_old_failed |= program.has_failed_service().await;
+        } else if self.is_new_version
+            && !self.has_old_failed
+            && let Some(error) = program.find_failed_worker()
+        {
+            return Err(blame(&error, true, &program));
+        }
         let logged = ProgramVersions::beside(&self.plan.home).rules_of(&self.old);
         program.take_users_of(&logged.ok_or_else(|| doubt("a version is missing"))?);
         let client = ServiceInstance::new(address, self.rules.clone());
@@ -277,6 +287,7 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         }
         let mut running = self.running.take().ok_or_else(not_running)?;
         let baseline = running.baseline.take();
+        self.has_old_failed |= running.program.has_failed_service().await;
         let has_mailed = running.stop_after_saving(self.old).await?;
         let mut changed = match baseline.zip(self.folders.as_ref()) {
             Some((baseline, folders)) => folders.changed_since(&baseline).map_err(doubt)?,
@@ -318,7 +329,9 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         client.announce(program, &call).await;
         let result = client.call_scaled(&call, SLOW_TIMEOUT_FACTOR).await;
         // The program then answers with errors, but this machine may have killed its database.
-        if let Some(error) = program.find_ended_image().await {
+        if let Some(error) =
+            program.find_ended_image(result.as_ref().is_ok_and(is_server_error)).await
+        {
             return Err(doubt(error));
         }
         let error = match result {

@@ -122,8 +122,10 @@ impl Caller {
                 finish_entry(entry, &mut self.instance, process, factor, answers).await
             }
         };
+        // A sequencer has promised the answers of a batch already.
+        let has_failed = self.layer2.is_none() && result.as_ref().is_ok_and(is_server_error);
         if let Some(program) = kind.program_mut()
-            && let Some(error) = program.process.find_ended_image().await
+            && let Some(error) = program.process.find_ended_image(has_failed).await
         {
             self.metrics.failures.inc();
             return Err(StateLoss::Crashed { index: call.index, error });

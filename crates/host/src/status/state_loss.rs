@@ -134,7 +134,7 @@ impl StateLoss {
         // Connections break a moment before the process is gone.
         if matches!(error, NoAnswer::Broken(_))
             && let Some(program) = program
-            && let Ok(exit) = timeout(EXIT_TIMEOUT, program.wait()).await
+            && let Ok(exit) = timeout(EXIT_TIMEOUT, program.wait_for_crash()).await
         {
             return Self::Crashed { index, error: exit };
         }

@@ -254,7 +254,10 @@ impl Launcher {
                 let program = managed.insert(ManagedProgram::new(plan));
                 let started = match delay.is_zero() {
                     true => self.starts.watch(&home, program.restart()).await,
-                    false => self.starts.watch(&home, program.restart_slowly(usual, delay)).await,
+                    false => {
+                        let start = Box::pin(program.restart_slowly(usual, delay));
+                        self.starts.watch(&home, start).await
+                    }
                 };
                 (started.map_err(|error| Failure::failed(error.code(), error))?, None)
             }

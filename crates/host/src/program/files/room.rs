@@ -36,6 +36,12 @@ impl Room {
         (free, total)
     }
 
+    /// Whether the disk of a path is so full that a write may have failed.
+    pub(crate) fn is_exhausted(path: &Path) -> bool {
+        let (free, total) = Self::free_and_total(path);
+        free.is_below(Self::MARGIN_MIN.on_disk_of(total).map(|amount| amount / 8))
+    }
+
     /// Returns this margin, but at most a tenth of a disk, so that a small one keeps serving.
     pub(crate) fn on_disk_of(self, total: Self) -> Self {
         let most = total.map(|amount| amount / 10);

@@ -1,6 +1,7 @@
 //! Runs a program's further images. They start in their order, and stop in reverse.
 //!
-//! Each has its own guard, tracer, overlay and process ids. If one ends, the whole program is lost.
+//! Each has its own guard, tracer, overlay and process ids. If one ends, the whole program is lost,
+//! unless `restarts.rs` applies.
 //!
 //! # When an image has started, in a network of its own
 //!
@@ -88,6 +89,16 @@ impl FurtherImages {
             Side::Earlier => &mut self.all[..count],
             Side::Later => &mut self.all[count..],
         }
+    }
+
+    /// Returns all images in the order of their start, with the program's own.
+    pub(super) fn around<'a>(
+        &'a mut self,
+        own: Option<&'a mut RunningPart>,
+    ) -> impl Iterator<Item = &'a mut RunningPart> {
+        let count = self.earlier.unwrap_or(self.all.len());
+        let (earlier, later) = self.all.split_at_mut(count);
+        earlier.iter_mut().chain(own).chain(later)
     }
 
     /// Starts an image, and waits until it is ready for the next.
@@ -232,14 +243,19 @@ impl FurtherImages {
     }
 
     pub(super) fn try_wait(&mut self) -> Option<ProgramError> {
-        self.all.iter_mut().find_map(|image| image.guard.has_exited().then(|| image.exit_error()))
+        self.all.iter_mut().find_map(RunningPart::try_wait)
     }
 
     /// Like [`Self::try_wait`], but finds every end that the program can have noticed: a tracer
     /// closes its pipe before its image's sockets close.
     pub(super) async fn find_ended(&mut self, is_live: bool) -> Option<ProgramError> {
         for image in &mut self.all {
-            if has_ended(image, is_live).await {
+            if image.is_left_behind() || !has_ended(image, is_live).await {
+                continue;
+            }
+            image.wait_for_verdict().await;
+            image.note_exit();
+            if !image.is_left_behind() {
                 return Some(image.exit_error());
             }
         }
@@ -248,12 +264,7 @@ impl FurtherImages {
 
     /// Waits until one exits. Never returns if there are none.
     pub(super) async fn wait(&mut self) -> ProgramError {
-        let mut exits = Vec::from_iter(self.all.iter_mut().map(|image| {
-            Box::pin(async {
-                image.guard.wait().await;
-                image.exit_error()
-            })
-        }));
+        let mut exits = Vec::from_iter(self.all.iter_mut().map(|image| Box::pin(image.wait())));
         poll_fn(|context| {
             let mut polled = exits.iter_mut().map(|exit| exit.as_mut().poll(context));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
@@ -282,6 +293,7 @@ impl FurtherImages {
             }
             let (stopped, output) = image.stop_after_saving(grace).await;
             let stopped = match stopped {
+                _ if image.is_left_behind() => stopped,
                 Stopped::Earlier | Stopped::Abandoned if image.is_worker => Stopped::Exited,
                 _ if had_ended && !stopped.is_own() => Stopped::Lost,
                 _ => stopped,
@@ -321,7 +333,11 @@ async fn wait_for_quiet(
 }
 
 impl RunningPart {
-    fn timeout_error(&self, after: Duration, missing: Option<MissingPorts>) -> ProgramError {
+    pub(super) fn timeout_error(
+        &self,
+        after: Duration,
+        missing: Option<MissingPorts>,
+    ) -> ProgramError {
         let output = self.output.last_lines();
         let Some(missing) = missing else {
             let command = self.command.clone();

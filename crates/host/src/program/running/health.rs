@@ -3,7 +3,9 @@
 use crate::program::{descendants::name_of, threads::Obstacle};
 use quorate_gateway::{Audience, Problem};
 use quorate_system::locked;
+use quorate_types::UnixMillis;
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -16,6 +18,21 @@ pub(crate) struct Health(Arc<Mutex<Findings>>);
 #[derive(Debug, Default)]
 struct Findings {
     unrest: Option<Unrest>,
+    /// By their names.
+    ended: BTreeMap<String, EndedService>,
+    has_failures: bool,
+    /// The services with a port that have failed.
+    crashed: BTreeSet<String>,
+}
+
+/// A service without which the program goes on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EndedService {
+    /// When it starts again, if ever.
+    pub(super) due: Option<UnixMillis>,
+    /// Whether it waits for that, because it has exited repeatedly.
+    pub(super) is_delayed: bool,
+    pub(super) has_port: bool,
 }
 
 /// A series of tests that have found no rest.
@@ -49,13 +66,76 @@ impl Health {
         }
     }
 
+    /// Notes that a service has ended, or runs again.
+    pub(super) fn note_service(&self, name: &str, service: Option<EndedService>) {
+        let ended = &mut locked(&self.0).ended;
+        match service {
+            Some(service) => ended.insert(name.to_owned(), service),
+            None => ended.remove(name),
+        };
+    }
+
+    /// Notes that a service has crashed, or exited with an error.
+    pub(super) fn note_failure(&self, name: &str, has_port: bool) {
+        let mut findings = locked(&self.0);
+        findings.has_failures = true;
+        findings.crashed.extend(has_port.then(|| name.to_owned()));
+    }
+
+    pub(super) fn has_failures(&self) -> bool {
+        locked(&self.0).has_failures
+    }
+
+    /// Returns the first time at which a service starts again.
+    pub(super) fn next_restart(&self) -> Option<UnixMillis> {
+        locked(&self.0).ended.values().filter_map(|service| service.due).min()
+    }
+
     /// Forgets all findings, because the program has been stopped.
     pub(super) fn clear(&self) {
         *locked(&self.0) = Findings::default();
     }
 
     pub(crate) fn problems(&self, audience: Audience) -> Vec<Problem> {
-        Vec::from_iter(locked(&self.0).unrest.as_ref().and_then(|it| it.problem(audience)))
+        let Findings { unrest, ended, crashed, .. } = &*locked(&self.0);
+        let named = |name: &str| match audience {
+            Audience::Public => "a service".to_owned(),
+            _ => format!("the service {name:?}"),
+        };
+        let stalled = unrest.as_ref().and_then(|unrest| unrest.problem(audience));
+        let ended = ended.iter().filter_map(|(name, service)| service.problem(&named(name)));
+        let crashed = crashed.iter().map(|name| Problem {
+            code: "program-server-crashed".to_owned(),
+            reason: format!(
+                "{} has crashed since the last checkpoint or deployment, and has lost what it had \
+                 not saved; `quorate logs` shows why",
+                named(name)
+            ),
+            fails_check: false,
+        });
+        stalled.into_iter().chain(ended).chain(crashed).collect()
+    }
+}
+
+impl EndedService {
+    fn problem(&self, name: &str) -> Option<Problem> {
+        let reason = match self.due {
+            Some(_) if !self.is_delayed => return None,
+            Some(_) => format!(
+                "{name} keeps exiting, so each restart waits for up to a minute; `quorate logs` \
+                 shows why. Deploy a version without that fault"
+            ),
+            None => format!(
+                "{name} has exited, and stays ended until the next checkpoint or deployment; \
+                 deploy the Compose file with `restart: always` for it, or run `quorate deploy \
+                 --again`"
+            ),
+        };
+        Some(Problem {
+            code: "program-service-ended".to_owned(),
+            reason,
+            fails_check: self.has_port,
+        })
     }
 }
 

@@ -6,7 +6,6 @@ use super::{
     wiring::Wiring,
 };
 use crate::program::{ProgramError, sandbox::stop::Stopped};
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -32,18 +31,12 @@ pub(super) async fn run_to_end(
     let timeline = prepared.timeline.clone();
     let own_wiring = wiring.of_part(&prepared.part, false)?;
     let mut job = prepared.start(own_wiring, false).await?;
-    let guard = job.guard.pid().and_then(|id| Pid::from_raw(id.cast_signed()));
     // No timer may fire after its end, or the instances' clocks would differ.
-    let is_running = || guard.is_some_and(has_not_exited);
+    let is_running = job.run_probe();
     let ended = timeout(limit, with_timers(timeline.clone(), is_running, job.guard.wait())).await;
     job.stop().await;
     if let Some(timeline) = timeline {
-        timeline.lock().await.on_last_ended();
+        timeline.lock().await.on_ended(&job.log);
     }
     Ok((ended.is_ok(), job))
-}
-
-fn has_not_exited(child: Pid) -> bool {
-    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-    matches!(waitid(WaitId::Pid(child), options), Ok(None))
 }

@@ -3,6 +3,7 @@
 use super::{
     idle,
     output::{self, ProgramOutput},
+    restarts::Restartable,
     timeline::{Timeline, with_timers},
     wiring::PartWiring,
 };
@@ -10,6 +11,7 @@ use crate::{
     agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
     program::{
         Author, DumpRules, DumpScript, FilesError, Mechanism, Profile, ProgramError, ProgramPlan,
+        RestartPolicy,
         clock_file::ClockFile,
         confinement::environment,
         files,
@@ -40,6 +42,7 @@ use crate::{
 };
 use quorate_system::Child;
 use quorate_types::UnixMillis;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use std::{
     collections::BTreeMap,
     fs, io,
@@ -57,6 +60,12 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The name of a running script among the modules, which are read-only.
 const SCRIPT_FILE: &str = "dump";
+
+const RESTART_REMEDY: &str = "(if each replay ends here, a quorum of operators deploys the same \
+    Compose file or images with `--edition 6`, and with `settle` or `timers` in --agree; that keeps \
+    the data, and lets a service restart)";
+const MORE_MEMORY: &str =
+    "(if each replay ends here, give this machine more memory, or free its disk)";
 
 /// No image can have this name.
 const ONE_OFF_FOLDER: &str = ".exec";
@@ -93,6 +102,8 @@ pub(super) struct PreparedPart {
     pub(super) part: Part,
     /// `None` without the mechanism `timers`.
     pub(super) timeline: Option<Timeline>,
+    /// `None` if its exit ends the whole program.
+    pub(super) restartable: Option<Restartable>,
     command: PreparedCommand,
 }
 
@@ -107,6 +118,11 @@ pub(super) struct RunningPart {
     pub(super) output: ProgramOutput,
     pub(super) is_traced: bool,
     pub(super) is_worker: bool,
+    pub(super) restartable: Option<Restartable>,
+    /// Whether the whole program has started.
+    pub(super) has_started: bool,
+    /// Whether its program could go on after that under another edition, or with `settle`.
+    could_restart: bool,
     lock: PathBuf,
     pub(super) log: PathBuf,
     /// A timeline takes it.
@@ -166,6 +182,20 @@ impl Part {
     /// Whether it runs beside the program without any port.
     pub(super) fn is_worker(&self) -> bool {
         self.is_further() && self.exposed.is_empty() && !self.runs_once()
+    }
+
+    /// Returns how the status names it.
+    pub(super) fn shown_name(&self) -> &str {
+        match self.service() {
+            Some(service) => &service.name,
+            None if self.is_further() => &self.name,
+            None => "program",
+        }
+    }
+
+    pub(super) fn restart_policy(&self) -> RestartPolicy {
+        let service = self.service().filter(|_service| self.is_further());
+        service.map_or(RestartPolicy::Always, |service| service.restart)
     }
 
     /// Returns the ports on which it listens in a network of its own. The first gets requests.
@@ -293,7 +323,25 @@ impl Part {
             }
         }
         command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
-        Ok(PreparedPart { part: self, timeline: None, command })
+        Ok(PreparedPart { part: self, timeline: None, restartable: None, command })
+    }
+
+    /// Prepares an image that has exited for another run with its files, from this time on.
+    pub(super) fn prepare_again(
+        mut self,
+        time: UnixMillis,
+        seed: &str,
+    ) -> Result<PreparedPart, ProgramError> {
+        if let Some(agreed) = &mut self.plan.agreed {
+            agreed.start_seed += &format!(" restart {seed}");
+            agreed.start_ms = time.0;
+        }
+        let plan = &self.plan;
+        files::wait_for_guard(&plan.home)?;
+        self.image.iter_mut().try_for_each(|image| image.prepare_again(&plan.home))?;
+        let mut command = plan.load_modules(plan.rules(), "")?;
+        command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
+        Ok(PreparedPart { part: self, timeline: None, restartable: None, command })
     }
 
     /// A script's interpreter is named, because the data folder may forbid executing files.
@@ -331,9 +379,8 @@ impl PreparedPart {
         let messages = plan.tracer_start(is_worker)?;
         let mut running =
             self.spawn_timed(wiring).await.map_err(|error| plan.start_error(&error))?;
-        for message in messages {
-            running.tell_tracer(message).await;
-        }
+        running.restartable = self.restartable;
+        running.tell_tracer_all(&messages).await;
         Ok(running)
     }
 
@@ -378,7 +425,8 @@ impl PreparedPart {
             subnet,
             expected_ports: self.part.expected_ports(),
             other_ports,
-            announces_end: self.part.is_further() && !self.part.runs_once(),
+            announces_end: (self.part.is_further() || plan.restarts_services())
+                && !self.part.runs_once(),
             folders,
             clock_file: clock_file.as_ref().map(ClockFile::path),
             timers,
@@ -409,6 +457,9 @@ impl PreparedPart {
             output,
             is_traced,
             is_worker: self.part.is_worker(),
+            restartable: None,
+            has_started: false,
+            could_restart: image.is_some() && !plan.restarts_services(),
             lock: files::lock(&plan.home),
             log: self.part.log(),
             clock_file,
@@ -503,8 +554,9 @@ impl ProgramPlan {
     fn traced(&self, image: Option<&ImageStart>) -> TracedProgram {
         let rules = self.rules();
         let mut behaviour = self.behaviour();
-        // Otherwise a crash just after an answer would stop every replay.
-        behaviour.ends_with_servers &= !self.saving.survives_crashes;
+        // Otherwise a crash just after an answer would stop every replay. Where it brings a restart
+        // instead, no setting of one member may change that.
+        behaviour.ends_with_servers &= !self.saving.survives_crashes || self.restarts_services();
         TracedProgram {
             gate_port: self.gate_port,
             is_sealed: self.author == Author::Rehearser,
@@ -543,12 +595,21 @@ impl ProgramPlan {
 
 impl RunningPart {
     pub(super) async fn tell_tracer(&mut self, message: GuardMessage) {
+        self.tell_tracer_all(&[message]).await;
+    }
+
+    /// Sends them in one piece, because a guard that sleeps between two would seem to rest.
+    async fn tell_tracer_all(&mut self, messages: &[GuardMessage]) {
+        if self.is_left_behind() {
+            return;
+        }
         if let Some(clock_file) = &mut self.clock_file {
-            clock_file.follow(message);
+            messages.iter().for_each(|message| clock_file.follow(*message));
         }
         if self.is_traced {
             // The write fails only if the guard has exited, which the next call reports.
-            let _ = self.guard.write_input(&message.encode()).await;
+            let bytes = Vec::from_iter(messages.iter().flat_map(|message| message.encode()));
+            let _ = self.guard.write_input(&bytes).await;
         }
         if self.clock_file.as_ref().is_some_and(|clock_file| clock_file.publish().is_err()) {
             // The program would keep an old time.
@@ -563,7 +624,70 @@ impl RunningPart {
     }
 
     pub(super) fn exit_error(&self) -> ProgramError {
-        ProgramError::Ended { command: self.command.clone(), output: self.output.final_lines() }
+        let lines = [&*self.output.final_lines(), self.remedy().unwrap_or_default()].join("\n");
+        ProgramError::Ended {
+            command: self.command.clone(),
+            output: lines.trim_matches('\n').to_owned(),
+        }
+    }
+
+    /// Returns what keeps its end from stopping the program again.
+    fn remedy(&self) -> Option<&'static str> {
+        match self.verdict() {
+            _ if !self.has_started => None,
+            Stopped::Lost => Some(MORE_MEMORY),
+            stopped => (stopped.is_own() && self.could_restart).then_some(RESTART_REMEDY),
+        }
+    }
+
+    /// Whether it has exited, and the program has gone on without it.
+    pub(super) fn is_left_behind(&self) -> bool {
+        self.restartable.as_ref().is_some_and(Restartable::has_ended)
+    }
+
+    /// Notes its own exit, if the program goes on after that.
+    pub(super) fn note_exit(&mut self) {
+        let may_exit = |service: &Restartable| self.has_started || service.may_exit_at_start();
+        if self.restartable.as_ref().is_some_and(may_exit)
+            && !self.is_left_behind()
+            && self.guard.has_exited()
+        {
+            let stopped = self.verdict();
+            self.restartable.iter_mut().for_each(|service| service.on_end(stopped));
+        }
+    }
+
+    /// Returns the error if it has ended, and the program ends with it.
+    pub(super) fn try_wait(&mut self) -> Option<ProgramError> {
+        if !self.guard.has_exited() {
+            return None;
+        }
+        self.note_exit();
+        (!self.is_left_behind()).then(|| self.exit_error())
+    }
+
+    /// Waits until [`Self::try_wait`] has an error. It is safe to cancel this.
+    pub(super) async fn wait(&mut self) -> ProgramError {
+        self.guard.wait().await;
+        match self.try_wait() {
+            Some(error) => error,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns a test of whether its guard still runs, which leaves the exit to be noticed.
+    pub(super) fn run_probe(&self) -> impl Fn() -> bool + use<> {
+        let guard = self.guard.pid().and_then(|id| Pid::from_raw(id.cast_signed()));
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        move || guard.is_some_and(|guard| matches!(waitid(WaitId::Pid(guard), options), Ok(None)))
+    }
+
+    /// Takes over the processes of its next run. Whatever watches its files goes on.
+    pub(super) fn continue_with(&mut self, next: Self) {
+        self.guard = next.guard;
+        self.output = next.output;
+        self.clock_file = next.clock_file;
+        self._system_watch = next._system_watch;
     }
 
     pub(super) async fn wait_until_idle(&self) {
@@ -579,8 +703,15 @@ impl RunningPart {
     }
 
     pub(super) async fn stop(&mut self) {
-        // If the guard hangs and is killed, the sandbox's init stops the program.
-        self.guard.stop_guard(STOP_TIMEOUT).await;
+        self.stop_guard(STOP_TIMEOUT).await;
+    }
+
+    async fn stop_guard(&mut self, limit: Duration) {
+        // The id of a guard that has ended long ago may be another process's by now.
+        if !self.is_left_behind() {
+            // If the guard hangs and is killed, the sandbox's init stops the program.
+            self.guard.stop_guard(limit).await;
+        }
     }
 
     /// Returns how it has ended, and its last output unless that was clean.
@@ -588,25 +719,29 @@ impl RunningPart {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         // The write fails only if the guard has exited already.
         let _ = self.guard.write_input(&GuardMessage::Save { grace_ms }.encode()).await;
-        let stopped = self.guard.stop_guard(STOP_TIMEOUT + grace);
-        with_timers(self.timeline.clone(), || true, stopped).await;
-        // Images stop in the reverse order of their start.
+        with_timers(self.timeline.clone(), || true, self.stop_guard(STOP_TIMEOUT + grace)).await;
         if let Some(timeline) = self.timeline.take() {
-            timeline.lock().await.on_last_ended();
+            timeline.lock().await.on_ended(&self.log);
         }
-        self.outcome()
+        self.note_exit();
+        if self.is_left_behind() { (Stopped::Clean, String::new()) } else { self.outcome() }
     }
 
-    /// Like [`Self::stop_after_saving`], once the guard has exited.
+    /// Returns how it has ended, and its last output unless that was clean.
     pub(super) fn outcome(&self) -> (Stopped, String) {
-        let stopped = match fs::read(&self.lock).as_deref() {
+        let stopped = self.verdict();
+        (stopped, if stopped == Stopped::Clean { String::new() } else { self.output.final_lines() })
+    }
+
+    /// Returns what its guard has reported at its exit.
+    fn verdict(&self) -> Stopped {
+        match fs::read(&self.lock).as_deref() {
             // Only a tracer knows whether another process has had data.
             Ok([number]) => match Stopped::from_number((*number).into()) {
                 Stopped::Exited if !self.is_traced => Stopped::Abandoned,
                 stopped => stopped,
             },
             _ => Stopped::Killed,
-        };
-        (stopped, if stopped == Stopped::Clean { String::new() } else { self.output.final_lines() })
+        }
     }
 }

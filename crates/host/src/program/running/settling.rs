@@ -3,7 +3,11 @@
 use super::{health::Health, output::OutputProbe, part::RunningPart};
 use crate::program::{Notice, NoticeBoard, threads::Threads};
 use quorate_system::Child;
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use tokio::{
     task::yield_now,
     time::{Instant, sleep},
@@ -57,8 +61,8 @@ impl Timeout {
 #[derive(Debug)]
 pub(super) struct Settler {
     threads: Threads,
-    /// A thread that waits for room in one of these pipes does not rest.
-    outputs: Vec<OutputProbe>,
+    /// A thread that waits for room in one of these pipes does not rest. Each has its file.
+    outputs: BTreeMap<PathBuf, OutputProbe>,
     timeout: Timeout,
     pub(super) call_timeout: Duration,
     /// During a start, no wait gives up before this.
@@ -71,7 +75,7 @@ impl Settler {
     pub(super) fn new(notices: NoticeBoard, health: Health) -> Self {
         Self {
             threads: Threads::new(),
-            outputs: Vec::new(),
+            outputs: BTreeMap::new(),
             timeout: Timeout::default(),
             call_timeout: CALL_TIMEOUT,
             start_deadline: None,
@@ -82,12 +86,12 @@ impl Settler {
 
     pub(super) fn add(&mut self, part: &RunningPart) {
         self.add_process(Some(&part.guard));
-        self.outputs.push(part.output.probe());
+        self.outputs.insert(part.log.clone(), part.output.probe());
     }
 
-    /// Forgets the part that was added last. Its threads have exited, so the next look drops them.
-    pub(super) fn remove_last(&mut self) {
-        self.outputs.pop();
+    /// Forgets the part with this output. Its threads have exited, so the next look drops them.
+    pub(super) fn remove(&mut self, log: &Path) {
+        self.outputs.remove(log);
     }
 
     pub(super) fn add_process(&mut self, child: Option<&Child>) {
@@ -97,7 +101,7 @@ impl Settler {
     }
 
     pub(super) fn is_idle(&mut self) -> bool {
-        let is_idle = self.threads.are_idle(|| self.outputs.iter().all(OutputProbe::is_drained));
+        let is_idle = self.threads.are_idle(|| self.outputs.values().all(OutputProbe::is_drained));
         let obstacle = (!is_idle).then(|| self.threads.obstacle());
         self.health.note_test(obstacle, self.call_timeout * SETTLE_FACTOR, Instant::now());
         is_idle

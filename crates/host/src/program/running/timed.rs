@@ -47,7 +47,7 @@ impl Program {
     pub(crate) fn ticking_clock(&self) -> Option<ClockView> {
         let timeline = self.timeline.as_ref()?;
         let is_due = self.mailbox.as_ref().is_some_and(Mailbox::lacks_call);
-        self.running.as_ref()?.version_rules.has_ticks.then(|| timeline.view(is_due))
+        self.running.as_ref()?.version_rules.has_ticks.then(|| timeline.view(is_due, self.health()))
     }
 
     /// Returns how long its timers have taken to make up their turns since its start.

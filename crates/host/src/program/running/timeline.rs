@@ -63,6 +63,7 @@ use quorate_types::UnixMillis;
 use std::{
     convert::Infallible,
     io,
+    path::{Path, PathBuf},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -101,6 +102,7 @@ pub(crate) struct ClockView {
     timers: Weak<Mutex<Timers>>,
     /// Whether it needs a call even without a timer.
     is_due: bool,
+    health: Health,
 }
 
 impl ClockView {
@@ -111,7 +113,10 @@ impl ClockView {
         let in_millis = |time: Duration| UnixMillis(time.as_millis() as u64);
         let now = in_millis(timers.time.now);
         let first = timers.deadlines().first().copied().map(in_millis);
-        Some(ProgramClock { now, deadline: if self.is_due { Some(now) } else { first } })
+        let restart = self.health.next_restart().map(|due| due.max(now));
+        let deadline = first.into_iter().chain(restart);
+        let deadline = if self.is_due { Some(now) } else { deadline.min() };
+        Some(ProgramClock { now, deadline })
     }
 }
 
@@ -131,8 +136,8 @@ impl Timeline {
         })))
     }
 
-    pub(super) fn view(&self, is_due: bool) -> ClockView {
-        ClockView { timers: Arc::downgrade(&self.0), is_due }
+    pub(super) fn view(&self, is_due: bool, health: Health) -> ClockView {
+        ClockView { timers: Arc::downgrade(&self.0), is_due, health }
     }
 
     pub(super) async fn lock(&self) -> MutexGuard<'_, Timers> {
@@ -172,6 +177,8 @@ pub(super) async fn with_timers<T>(
 /// The files through which one image gets the time.
 #[derive(Debug)]
 struct TimedGuard {
+    /// The file with its image's output, which names it.
+    log: PathBuf,
     timer_file: TimerFile,
     clock_file: Option<ClockFile>,
 }
@@ -207,18 +214,19 @@ pub(super) struct Timers {
 impl Timers {
     /// Adds an image that has not begun yet.
     pub(super) fn add(&mut self, part: &mut RunningPart, timer_file: TimerFile) -> io::Result<()> {
-        let mut guard = TimedGuard { timer_file, clock_file: part.clock_file.take() };
+        let mut guard =
+            TimedGuard { log: part.log.clone(), timer_file, clock_file: part.clock_file.take() };
         guard.show(self.time)?;
         self.guards.push(guard);
         self.settler.add(part);
         Ok(())
     }
 
-    /// Notes that the last of the running images has ended. Its final report may hold all timers.
-    pub(super) fn on_last_ended(&mut self) {
+    /// Notes that the image with this output has ended. Its final report may hold all timers.
+    pub(super) fn on_ended(&mut self, log: &Path) {
         if self.behaviour.forgets_ended_images {
-            self.guards.pop();
-            self.settler.remove_last();
+            self.guards.retain(|guard| guard.log != log);
+            self.settler.remove(log);
         }
     }
 

@@ -20,8 +20,8 @@ use super::{
     supervisor::{self, Ended, StopRules, supervise},
 };
 use crate::program::{
-    clock_file::TimeFiles, edition::Behaviour, image_parts::ImageCommand, messages::TracedProgram,
-    notices::print_line, preload, tracer,
+    clock_file::TimeFiles, edition::Behaviour, files::room::Room, image_parts::ImageCommand,
+    messages::TracedProgram, notices::print_line, preload, tracer,
 };
 use nix::sys::personality::{self, Persona};
 use rustix::{
@@ -181,7 +181,8 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
 fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     // If a user typed this command, the process may be in another program's group.
     let _ = setpgid(None, None);
-    let mut lock = File::create(&job.lock)?;
+    let lock_path = job.lock.clone();
+    let mut lock = File::create(&lock_path)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|error| io::Error::other(format!("{}: {error}", job.lock.display())))?;
     // Init holds the lock too, because either process may exit last.
@@ -206,6 +207,9 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
             }
         }
     };
+    // Other members may have room, so no replay would repeat such an end.
+    let stopped =
+        if stopped.is_own() && Room::is_exhausted(&lock_path) { Stopped::Lost } else { stopped };
     // The guard kills itself, so it has no exit code. A failed write counts as a kill.
     let _ = lock.write_all(&[stopped as u8]);
     kill_current_process_group(Signal::KILL)?;

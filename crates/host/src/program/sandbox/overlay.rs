@@ -69,13 +69,10 @@ pub(super) fn enter(
     let home = below(OLD, &home.canonicalize()?);
     mounts::in_new_root(|| {
         mount_overlay(&below(OLD, root), &home)?;
-        match &access.own_network {
-            Some((subnet, _position)) => write_names(subnet).map_err(context("/etc"))?,
-            None => add_hosts(&image.hosts).map_err(context("/etc/hosts"))?,
-        }
-        image.account.into_iter().try_for_each(add_account).map_err(context("/etc/passwd"))?;
-        if image.keeps_libraries && preload::openssl_path(&home).exists() {
-            keep_library().map_err(context(LOADER_LIST))?;
+        if image.is_used {
+            check_no_links(&home, image)?;
+        } else {
+            write_etc(access, &home, image)?;
         }
         let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
         for folder in ["/dev", AGREED_HOME] {
@@ -110,6 +107,34 @@ pub(super) fn enter(
         mounts::make_read_only(Path::new(NEW), &writable)?;
         services::attach(&image.mounts)
     })
+}
+
+/// An earlier run may have put a link in the way of a mount, which could lead to the machine's
+/// files.
+fn check_no_links(home: &Path, image: &ImageFolders) -> io::Result<()> {
+    let work = files::work(home);
+    let outermost = image.mounts.iter().filter(|mount| !mount.is_nested);
+    let targets = image.volumes.iter().map(|volume| &volume.target);
+    let targets = targets.chain(outermost.map(|mount| &mount.target));
+    let sources = image.volumes.iter().map(|volume| (work.as_path(), &volume.name));
+    for (root, path) in targets.map(|target| (Path::new(NEW), target)).chain(sources) {
+        if root.resolve(path)? != *path {
+            return Err(io::Error::other(format!("a link is in the way of the mount {path:?}")));
+        }
+    }
+    Ok(())
+}
+
+fn write_etc(access: &AccessList, home: &Path, image: &ImageFolders) -> io::Result<()> {
+    match &access.own_network {
+        Some((subnet, _position)) => write_names(subnet).map_err(context("/etc"))?,
+        None => add_hosts(&image.hosts).map_err(context("/etc/hosts"))?,
+    }
+    image.account.into_iter().try_for_each(add_account).map_err(context("/etc/passwd"))?;
+    if image.keeps_libraries && preload::openssl_path(home).exists() {
+        keep_library().map_err(context(LOADER_LIST))?;
+    }
+    Ok(())
 }
 
 /// Replaces the image's files that name hosts, as a container runtime does. They may be links.

@@ -212,10 +212,10 @@ impl Processes {
             && self.crashes.on_exit(member, status)
         {
             let name = member.name.clone();
-            self.end_all(EarlyEnd::Crash, &format!(
-                "(the server {name:?} ended with {status}, and may have lost data; `keep_killed` \
-                 would accept that)"
-            ));
+            self.end_all(
+                EarlyEnd::Crash,
+                &format!("(the server {name:?} ended with {status}, and may have lost data)"),
+            );
         }
     }
 

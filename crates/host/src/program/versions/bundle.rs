@@ -27,6 +27,8 @@
 //! - **`host_name`, `aliases`:** its host name, unless that is `name`, and a set of further names.
 //! - **`mounts`:** by absolute target: `{"volume":{"name":NAME,"writable":BOOL,"fills":BOOL}}`,
 //!   `{"files":POSITION}` or `"temporary"`.
+//! - **`restart`:** `"always"` or `{"on_failure":MOST}`, where 0 sets no limit. A version before
+//!   edition 6 has the bundle without this key.
 //!
 //! An entry of `files` is `{"file":BASE64}`, `{"program":BASE64}` or `{"folder":{NAME:ENTRY}}`. No
 //! owner, time, project name or order of keys enters a bundle. A deployment with a bundle, or after
@@ -73,7 +75,11 @@ pub(in crate::program) mod tests;
 pub use changes::VersionChanges;
 
 use super::{ProgramVersions, damage::VERSION_DAMAGED};
-use crate::program::{FilesError, Profile, rules::preamble::is_default};
+use crate::program::{
+    FilesError, Profile, ProfileChange, RestartPolicy,
+    edition::{Basis, Behaviour},
+    rules::preamble::is_default,
+};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use quorate_proof::sha256;
 use quorate_system::files::write_private;
@@ -90,6 +96,9 @@ use std::{
 
 /// More than any bundle within its limits has.
 const VALUES_MAX: usize = 300_000;
+
+/// The first edition with bundles.
+const FIRST_EDITION: u8 = 5;
 
 /// What a bundle holds.
 #[derive(Clone, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -140,6 +149,9 @@ pub struct Service {
     /// By their absolute paths.
     #[serde(skip_serializing_if = "is_default")]
     pub mounts: BTreeMap<String, Mount>,
+    /// After which of its exits it starts again.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart: RestartPolicy,
 }
 
 /// What a service finds at a path.
@@ -320,6 +332,20 @@ impl Bundle {
         &self.contents
     }
 
+    /// Returns it without the keys that an edition lacks. Earlier releases would refuse those, and
+    /// get another hash from the same Compose file.
+    #[must_use]
+    pub fn in_edition(&self, edition: u8) -> Self {
+        let behaviour = Behaviour::of(Basis { edition, image: true, ..Basis::default() });
+        let has_policy = |service: &Service| service.restart != RestartPolicy::No;
+        if behaviour.restarts_services || !self.contents.services.iter().any(has_policy) {
+            return self.clone();
+        }
+        let mut contents = self.contents().clone();
+        contents.services.iter_mut().for_each(|service| service.restart = RestartPolicy::No);
+        Self { hash: sha256(&text_of(&contents)), contents: Arc::new(contents) }
+    }
+
     /// Returns the service with this name.
     #[must_use]
     pub fn service(&self, name: &str) -> Option<&Service> {
@@ -335,10 +361,10 @@ impl Bundle {
 
     fn read_with(hash: &Digest, path: &Path) -> Result<Self, FilesError> {
         let bundle = Self::read(path)?;
-        if bundle.hash != *hash {
-            return Err(refusal(path, "it has another hash; restore the original"));
-        }
-        Ok(bundle)
+        let mut forms =
+            (FIRST_EDITION..=Profile::NEWEST.edition).rev().map(|it| bundle.in_edition(it));
+        let found = forms.find(|form| form.hash == *hash);
+        found.ok_or_else(|| refusal(path, "it has another hash; restore the original"))
     }
 }
 
@@ -352,6 +378,32 @@ impl ProgramVersions {
         self.store.create_once(&self.bundle_path(hash), |copy| {
             Bundle::read_with(hash, source)?.write(copy).map_err(FilesError::at(copy))
         })
+    }
+
+    /// Returns a deployment as it is in an edition, and stores the bundle that it has there.
+    pub(super) fn in_edition(
+        &self,
+        asked: &ProfileChange,
+        edition: u8,
+    ) -> Result<ProfileChange, FilesError> {
+        let hash = asked.named().bundle_hash().filter(|hash| self.bundle_path(hash).exists());
+        let Some(hash) = hash else { return Ok(asked.clone()) };
+        let source = self.bundle_path(&hash);
+        let hash = Bundle::read_with(&hash, &source)?.in_edition(edition).hash;
+        self.add_bundle(&hash, &source)?;
+        Ok(ProfileChange { bundle: Some(hash.to_string()), ..asked.clone() })
+    }
+
+    /// Returns a deployment as it is in each edition with bundles, unless that changes nothing.
+    pub(super) fn in_all_editions(
+        &self,
+        asked: &ProfileChange,
+    ) -> Result<Vec<ProfileChange>, FilesError> {
+        let editions = (FIRST_EDITION..=Profile::NEWEST.edition).rev();
+        let mut all =
+            editions.map(|it| self.in_edition(asked, it)).collect::<Result<Vec<_>, _>>()?;
+        all.dedup_by(|one, other| one.bundle == other.bundle);
+        Ok(all)
     }
 
     /// Returns the bundle that these rules name, if they name one.

@@ -256,6 +256,7 @@ impl ImageStart {
                 account: None,
                 holds_further: version.has_further_folder(),
                 keeps_libraries: version.behaviour().keeps_libraries,
+                is_used: false,
                 hosts: version.further_names(),
                 host_name: rules.name.clone(),
             },

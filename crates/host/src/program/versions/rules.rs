@@ -66,14 +66,21 @@ impl ProgramVersions {
             // A missing version may have inherited its rules from any stored one.
             let stored: Vec<_> =
                 self.all().iter().filter_map(|other| self.rules_of(other)).collect();
-            // Hints are tried one by one, because their combinations would be too many.
-            for hint in [&[][..]].into_iter().chain(hints.rules.chunks(1)) {
-                let known = [&stored, hint].concat();
-                if let Some(found) = find_missing(&missing, (&asked, &known), line, copy, files)? {
-                    return unpack(found);
+            let forms =
+                if missing.is_empty() { Ok(Vec::new()) } else { self.in_all_editions(&asked) };
+            for asked in &forms.map_err(io::Error::other)? {
+                // Hints are tried one by one, because their combinations would be too many.
+                for hint in [&[][..]].into_iter().chain(hints.rules.chunks(1)) {
+                    let known = [&stored, hint].concat();
+                    if let Some(found) = find_missing(&missing, (asked, &known), line, copy, files)?
+                    {
+                        return unpack(found);
+                    }
                 }
             }
             let last = Profile::after(&earlier);
+            let asked = self.in_edition(&asked, last.edition.max(asked.edition));
+            let asked = asked.map_err(io::Error::other)?;
             let rules = last.clone().apply(&asked).map_err(FilesError::Options);
             let rules = rules.map_err(io::Error::other)?;
             if last.once.is_some() {

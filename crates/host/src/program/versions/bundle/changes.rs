@@ -131,6 +131,7 @@ fn compare_services(sides: [&Side<'_>; 2], [old, new]: [&Service; 2]) -> Vec<Str
         ("user", old.user != new.user),
         ("working folder", old.working_folder != new.working_folder),
         ("stop signal", old.stop_signal != new.stop_signal),
+        ("restart", old.restart != new.restart),
         ("ports", old.exposed != new.exposed || ports(sides[0]) != ports(sides[1])),
         ("names", old.host_name != new.host_name || old.aliases != new.aliases),
     ];

@@ -15,7 +15,7 @@ use crate::program::{
         self,
         lookup::{Found, Lookup},
     },
-    image_parts::ServiceMount,
+    image_parts::{ImageFolders, ServiceMount},
     rules::volumes::is_reserved,
 };
 use std::{
@@ -128,6 +128,47 @@ impl ImageStart {
         }
         self.folders.mounts = prepared;
         Ok(())
+    }
+
+    /// Whether a run in the folder `home` has put a link or a file in the way of a mount. The
+    /// machine's files are within reach while the sandbox follows those paths.
+    pub(crate) fn has_moved_mounts(&self, home: &Path) -> bool {
+        let has_moved = |root: &Path, path: &Path| {
+            let is_in_the_way = |step: &Path| match root.find(step) {
+                Found::Link(_) => true,
+                Found::File => step != path,
+                Found::Nothing | Found::Folder => false,
+            };
+            path.ancestors().any(is_in_the_way)
+        };
+        let ImageFolders { volumes, mounts, .. } = &self.folders;
+        let outermost = mounts.iter().filter(|mount| !mount.is_nested).map(|mount| &mount.target);
+        let mut targets = volumes.iter().map(|volume| &volume.target).chain(outermost);
+        let work = files::work(home);
+        let is_gone = |name: &Path| !matches!(work.find(name), Found::Folder);
+        targets.any(|target| has_moved(&files::changes(home), target))
+            || volumes.iter().any(|volume| has_moved(&work, &volume.name) || is_gone(&volume.name))
+    }
+
+    /// Lets it run again with the files that it has left in the folder `home`. Its temporary
+    /// folders are emptied.
+    pub(crate) fn prepare_again(&mut self, home: &Path) -> Result<(), FilesError> {
+        self.folders.is_used = true;
+        let mounts = &self.folders.mounts;
+        let empty = |position: usize| {
+            let ServiceMount { source, target, .. } = &mounts[position];
+            files::remove_written(source).and_then(|()| fs::create_dir(source))?;
+            for inner in &mounts[position + 1..] {
+                if let Ok(path) = inner.target.strip_prefix(target) {
+                    create_mount_point(source, path, inner.source.is_file(), Some(UNIX_EPOCH))?;
+                }
+            }
+            finish(source, 0o1777)
+        };
+        let is_temporary = |at: &usize| mounts[*at].is_writable && mounts[*at].volume.is_none();
+        files::remove_written(&files::overlay(home))
+            .and_then(|()| (0..mounts.len()).filter(is_temporary).try_for_each(empty))
+            .map_err(FilesError::at(home))
     }
 }
 

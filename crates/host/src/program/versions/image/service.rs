@@ -1,7 +1,7 @@
 //! Lays the settings of a bundle's service over those of its image.
 
 use super::{ImageStart, mounts::PlacedMount};
-use crate::program::{Bundle, Image, ImageConfig, Service};
+use crate::program::{Bundle, Image, ImageConfig, RestartPolicy, Service};
 use serde::de::IgnoredAny;
 
 /// What only a service has.
@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 pub(crate) struct ServiceStart {
     pub(crate) name: String,
     pub(crate) is_job: bool,
+    pub(crate) restart: RestartPolicy,
     /// Its further host names.
     pub(crate) aliases: Vec<String>,
     /// Each comes after those that it lies in.
@@ -64,6 +65,7 @@ impl ImageStart {
         self.service = Some(ServiceStart {
             name: service.name.clone(),
             is_job: service.job,
+            restart: service.restart,
             aliases: service.host_name.iter().chain(&service.aliases).cloned().collect(),
             mounts: PlacedMount::place_all(self.root.as_path(), bundle, service)?,
             bundle: bundle.clone(),

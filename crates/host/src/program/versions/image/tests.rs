@@ -52,7 +52,7 @@ fn a_start_follows_the_configuration() {
     let folders = json!({
         "working": "/srv", "volumes": volumes,
         "holds_further": false, "hosts": [], "host_name": null, "account": null, "mounts": [],
-        "keeps_libraries": rules.edition >= 5,
+        "keeps_libraries": rules.edition >= 5, "is_used": false,
     });
     assert_eq!(json!(start.folders), folders);
 }
