@@ -19,6 +19,10 @@ const FIELD_MARKS_MIN: usize = 3;
 pub(super) const TOO_MANY_REQUESTS: u16 = 429;
 pub(super) const UNAVAILABLE: u16 = 503;
 
+/// The statuses of a program that may still be starting. nginx gives 502 until its application
+/// runs.
+pub(super) const STARTING: [u16; 2] = [502, UNAVAILABLE];
+
 /// The statuses with which programs report a lock or a quota.
 pub(super) const LOCKS: [u16; 2] = [423, TOO_MANY_REQUESTS];
 
@@ -40,6 +44,10 @@ impl Answer {
             body: sha256(&last.body),
             marks: marks.shown(request, &last.body),
         }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.status >= 500
     }
 }
 
@@ -128,8 +136,8 @@ pub(super) struct Observation {
     pub(super) failed_logins: Vec<Vec<usize>>,
     /// The probes that were denied, and have no login in the log.
     pub(super) without_login: BTreeSet<usize>,
-    /// A probe that still got a 503 when the time for a start was over.
-    pub(super) unavailable: Option<usize>,
+    /// The probes that got a server error, even after the time for a start and a new login.
+    pub(super) unavailable: BTreeSet<usize>,
 }
 
 /// The probes by which a switch is judged.

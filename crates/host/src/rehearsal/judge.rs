@@ -56,16 +56,23 @@ impl<S: Stage, L: LoggedCalls> Judge<'_, '_, S, L> {
         }
     }
 
-    pub(super) async fn judge_unavailable(&mut self, position: usize) -> Result<Fault, Verdict> {
+    /// Blames a new version for each server error that a restart of the old one does not bring.
+    pub(super) async fn judge_unavailable(
+        &mut self,
+        after: &Observation,
+    ) -> Result<Fault, Verdict> {
         let mut kind = FaultKind::Unavailable;
+        let mut failing = after.unavailable.clone();
         if self.is_new_version
             && let Some(restarted) = self.observe(Origin::Saved(Side::Old)).await?
-            && restarted.unavailable.is_none()
+            && !failing.is_subset(&restarted.unavailable)
         {
             kind = FaultKind::NotStarting;
+            failing = &failing - &restarted.unavailable;
         }
-        let fault = Fault::of_probes(self.expected, &[position], "keeps answering 503");
-        Ok(Fault::of_program(kind, fault.text))
+        let position = failing.first().copied().unwrap_or_default();
+        let what = format!("keeps answering {}", after.answers[position].status);
+        Ok(Fault::of_program(kind, Fault::of_probes(self.expected, &[position], &what).text))
     }
 
     /// Fails if users are locked out. Drops the probes that lack access for another reason.
@@ -139,7 +146,7 @@ impl<S: Stage, L: LoggedCalls> Judge<'_, '_, S, L> {
             && !(missing.is_empty() && changed.is_empty() && without_access.is_empty())
         {
             restarted = self.observe(Origin::Saved(Side::Old)).await?;
-            restarted.take_if(|restarted| restarted.unavailable.is_some());
+            restarted.take_if(|restarted| !restarted.unavailable.is_empty());
         }
         if let Some(restarted) = &restarted {
             lost = &missing - &restarted.marks;

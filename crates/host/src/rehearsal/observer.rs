@@ -1,7 +1,7 @@
 //! Sends the probes to an instance.
 
 use super::{
-    comparison::{Answer, Expectation, Expectations, Observation, UNAVAILABLE},
+    comparison::{Answer, Expectation, Expectations, Observation, STARTING, UNAVAILABLE},
     credentials::{Credential, identity},
     logins::{Login, NewCredentials},
     marks::{Marks, is_write},
@@ -65,7 +65,7 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         request: &Arc<Request>,
     ) -> Result<Answer, Setback> {
         let mut answer = self.ask(request).await?;
-        while answer.status == UNAVAILABLE && self.stage.wait_for_start().await {
+        while STARTING.contains(&answer.status) && self.stage.wait_for_start().await {
             answer = self.ask(request).await?;
         }
         Ok(answer)
@@ -131,8 +131,13 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
             answers.insert(position, answer);
         }
         seen.answers = answers.into_values().collect();
-        seen.unavailable = seen.answers.iter().position(|answer| answer.status == UNAVAILABLE);
         self.log_in_again(expected, &mut seen).await?;
+        let is_unavailable = |position: &usize| {
+            let answer = &seen.answers[*position];
+            let counts = !expected.dropped.contains(position);
+            answer.status == UNAVAILABLE || answer.has_failed() && counts
+        };
+        seen.unavailable = (0..seen.answers.len()).filter(is_unavailable).collect();
         Ok(seen)
     }
 
@@ -146,7 +151,8 @@ impl<'a, S: Stage, L: LoggedCalls> Observer<'a, S, L> {
         for (position, Expectation { probe, answer: before, is_stable }) in expected.counted() {
             let answer = &seen.answers[position];
             let has_changed = *is_stable && answer != before;
-            let may_be_anonymous = has_changed || !before.marks.is_subset(&answer.marks);
+            let may_be_anonymous =
+                has_changed || answer.has_failed() || !before.marks.is_subset(&answer.marks);
             if !(answer.is_denied || may_be_anonymous) || identity(&probe.request).is_empty() {
                 continue;
             }

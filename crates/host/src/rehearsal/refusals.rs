@@ -11,7 +11,7 @@
 //! - a probe that was refused, such as a link that works once, gets its data without a new login.
 
 use super::{
-    comparison::{LOCKS, TOO_MANY_REQUESTS, UNAVAILABLE, is_denial},
+    comparison::{LOCKS, STARTING, TOO_MANY_REQUESTS, is_denial},
     credentials::{credentials, identity},
     logins::{Login, NewCredentials},
     marks::is_write,
@@ -268,7 +268,7 @@ impl<S: Stage, L: LoggedCalls> Observer<'_, S, L> {
     ) -> Result<[Response; 2], Setback> {
         let (Probe { request, .. }, logged) = self.read(source)?;
         let mut first = self.stage.ask(Arc::clone(&request), PROBE_SEED).await?;
-        while first.status == UNAVAILABLE && self.stage.wait_for_start().await {
+        while STARTING.contains(&first.status) && self.stage.wait_for_start().await {
             first = self.stage.ask(Arc::clone(&request), PROBE_SEED).await?;
         }
         let mut last = first.clone();

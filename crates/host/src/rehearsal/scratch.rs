@@ -31,7 +31,7 @@ pub const NO_ROOM: &str = "the disk lacks room for a copy of the data";
 
 pub(super) const UNREADABLE: &str = "the log cannot be read";
 
-/// How often a 503 is repeated.
+/// How often a 502 or a 503 is repeated.
 const RETRY_PERIOD: Duration = Duration::from_millis(250);
 
 impl<D: Disk> LoggedCalls for CallHistory<D> {

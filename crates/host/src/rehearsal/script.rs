@@ -149,8 +149,8 @@ impl<'a, S: Stage, L: LoggedCalls> Script<'a, S, L> {
         let after = self.observer.observe(Origin::Saved(Side::New), &self.expected).await;
         let after = after.map_err(|setback| verdict_of(setback, FaultKind::NotStarting))?;
         self.check_outside(changed.outside).await?;
-        if let Some(position) = after.unavailable {
-            return Err(self.judge_unavailable(position, &after).await?.into());
+        if !after.unavailable.is_empty() {
+            return Err(self.judge_unavailable(&after).await?.into());
         }
         let notes = self.judge().check(&after).await?;
 
@@ -190,15 +190,12 @@ impl<'a, S: Stage, L: LoggedCalls> Script<'a, S, L> {
     }
 
     /// Operators may switch a program that waits to be unlocked, unless other probes show a loss.
-    async fn judge_unavailable(
-        &mut self,
-        position: usize,
-        after: &Observation,
-    ) -> Result<Fault, Verdict> {
-        let fault = self.judge().judge_unavailable(position).await?;
+    async fn judge_unavailable(&mut self, after: &Observation) -> Result<Fault, Verdict> {
+        let fault = self.judge().judge_unavailable(after).await?;
         if fault.kind == FaultKind::Unavailable {
-            let is_unavailable = |at: &usize| after.answers[*at].status == UNAVAILABLE;
-            self.expected.dropped.extend((0..after.answers.len()).filter(is_unavailable));
+            // Any other error may well mean that data is gone.
+            let waits = |at: &&usize| after.answers[**at].status == UNAVAILABLE;
+            self.expected.dropped.extend(after.unavailable.iter().filter(waits));
             self.judge().check(after).await?;
         }
         Ok(fault)
