@@ -57,7 +57,6 @@ impl Login {
         request: &Request,
     ) -> Option<Self> {
         let last = find_last_step(log, entries.clone(), request)?;
-        let looks_like_one = is_login(&last.exchange);
         let mut wanted = credentials(&last.exchange.request);
         let earlier = log.calls_from_newest(entries.start..last.entry.0);
         let mut steps = vec![last];
@@ -71,6 +70,9 @@ impl Login {
                 steps.insert(0, LoginStep { entry, exchange, issued });
             }
         }
+        // A page after the login may have shown the token.
+        let last_write = steps.iter().rfind(|step| is_write(&step.exchange.request));
+        let looks_like_one = last_write.is_some_and(|step| is_login(&step.exchange));
         Some(Self { steps, looks_like_one })
     }
 
