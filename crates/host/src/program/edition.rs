@@ -632,6 +632,14 @@ table! {
     /// again (`crates/host/src/program/running/restarts.rs`). Before, the whole program ended, and
     /// a bundle had no `restart`.
     restarts_services: Images(6),
+
+    /// Whether an exit code fails its stop only if it may have been saving.
+    ///
+    /// **An exit code during a stop.** It fails the stop only if, at the stop signal or later, a
+    /// process of that image has a file of the state open or mapped for writing, or fails to open any
+    /// file for writing. A signal, and a code that reports `SIGKILL` or a fault, always count.
+    /// Before, every keeper's exit code counted.
+    excuses_exit_codes: Images(6),
 }
 
 impl Behaviour {

@@ -561,6 +561,10 @@ impl Tracer {
                 Some(())
             }
             (AfterCall::Touched, _) => privileges::finish_touch(thread, result),
+            (AfterCall::Opened, None) => {
+                self.processes.keepers.on_failed_open(-result);
+                None
+            }
             (_, None) => None,
             (AfterCall::Opened, _) => {
                 let Processes { keepers, family, .. } = &mut self.processes;

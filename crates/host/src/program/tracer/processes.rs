@@ -244,6 +244,9 @@ impl Processes {
         if self.behaviour.keeps_parents {
             self.parents = Parents::of(&self.family);
         }
+        if self.behaviour.excuses_exit_codes {
+            self.keepers.watch_stop(&self.family);
+        }
         self.stopping = Some(Stopping::new(self.stop_signal, self.behaviour.ends_in_order));
         self.family.first.filter(|first| self.family.members.contains_key(first))
     }
@@ -265,6 +268,8 @@ impl Processes {
     }
 
     pub(super) fn has_stop_failed(&self) -> bool {
-        self.stopping.as_ref().is_some_and(|stopping| stopping.has_failed)
+        let is_excused =
+            |stopping: &Stopping| self.keepers.saves == Some(false) && !stopping.has_death;
+        self.stopping.as_ref().is_some_and(|stopping| stopping.has_failed && !is_excused(stopping))
     }
 }

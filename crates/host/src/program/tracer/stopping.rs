@@ -46,6 +46,8 @@ pub(super) struct Stopping {
     /// The processes that have reaped a keeper's failure, which their own exit code may pass on.
     informed: BTreeSet<i32>,
     pub(super) has_failed: bool,
+    /// Whether a keeper has died of a signal that was not asked for, or has reported such a death.
+    pub(super) has_death: bool,
     /// Whether this verdict counts. Otherwise init gives one, and names the process.
     is_judge: bool,
     notices: Notices,
@@ -104,6 +106,9 @@ impl Stopping {
             let zombie = |parent| Zombie { process, parent, has_failed: false, line: None };
             return self.unreaped.extend(member.parent.map(zombie));
         }
+        let is_fatal = |signal| signal == SIGKILL || exits::FAULTS.contains(&signal);
+        self.has_death |=
+            status.signal().is_some() || exits::signal_of(status).is_some_and(is_fatal);
         let mut line = Some(exits::failure_line(&member.name, status, self.stop_signal));
         let is_inexcusable = member.is_server && exits::is_abrupt(status);
         if member.is_server || self.is_judge && member.parent.is_none() {
