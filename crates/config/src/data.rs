@@ -39,6 +39,7 @@ impl DataFolder {
     pub fn open(config: &Config) -> Result<Self, DiskError> {
         // Leftovers of a killed restore only waste space, so failing to remove them is not fatal.
         let _ = Staging::recover(&config.data(), RESTORE_LABEL);
+        config.program().iter().for_each(|plan| quorate_host::program::make_room(&plan.home));
         let folder = Self::open_at(&config.data())?;
         for disk in [&folder.wal, &folder.log, &folder.snapshots] {
             check_writable(disk)?;

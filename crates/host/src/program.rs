@@ -75,6 +75,7 @@ pub use address::InstanceAddress;
 pub use descendants::parent_of;
 pub use error::{ProgramError, ScriptFailure};
 pub use exceptions::{Allowance, Author, SandboxExceptions};
+pub use files::reserve::make_room;
 pub use files::{FilesError, check_implied_folder, remove_written};
 pub use image_parts::FURTHER_FOLDER;
 pub use mail_spool::{MailSpool, SpooledMail};

@@ -22,6 +22,7 @@ pub(super) mod entries;
 pub(super) mod file_times;
 mod local;
 pub(super) mod lookup;
+pub(crate) mod reserve;
 pub(crate) mod room;
 mod unlocked;
 

@@ -12,7 +12,7 @@ use crate::{
     layer2::Unbatcher,
     program::{
         FilesError, MailSpool, Mechanism, Program, ProgramError, ProgramPlan,
-        files::can_clone,
+        files::{can_clone, reserve},
         states::{StartPoint, StrandedFiles, served::ServedFiles},
     },
     route,
@@ -240,6 +240,7 @@ impl OwnProgram {
         instance: &mut ServiceInstance,
     ) -> Result<(), StateLoss> {
         self.process.stop().await;
+        self.make_room().await?;
         self.was_called = false;
         self.has_own_files = None;
         self.metrics.publish_called(false);
@@ -274,6 +275,28 @@ impl OwnProgram {
                 return Err(cause);
             }
         }
+        Ok(())
+    }
+
+    /// Frees what a stopped program has left on a full disk, and names what only operators may delete.
+    async fn make_room(&self) -> Result<(), StateLoss> {
+        let mut largest = None;
+        if self.metrics.disk.check_before().is_err() {
+            let home = self.process.plan().home.clone();
+            let served = self.served.clone();
+            let disk = self.metrics.disk.clone();
+            let free = move || {
+                reserve::make_room(&home);
+                if disk.check_before().is_ok() {
+                    return Ok(None);
+                }
+                // Without room, this fails again before the start.
+                let _ = served.set_aside();
+                Ok(served.previous().and_then(|folder| reserve::find_largest(&folder)))
+            };
+            largest = run_blocking(free).await?;
+        }
+        self.metrics.publish_largest(largest);
         Ok(())
     }
 
@@ -398,7 +421,9 @@ impl OwnProgram {
     /// Records that the program's files match the log up to its end.
     pub(crate) async fn confirm_files(&mut self) -> Result<(), StateLoss> {
         let served = self.served.clone();
-        run_blocking(move || served.confirm()).await
+        let home = self.process.plan().home.clone();
+        self.metrics.publish_largest(None);
+        run_blocking(move || served.confirm().map(|()| reserve::keep_reserve(&home))).await
     }
 
     /// Records that the program has state to keep.

@@ -19,6 +19,7 @@ use quorate_system::metrics::Counter;
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
 use std::{
+    path::PathBuf,
     sync::{Mutex, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -116,6 +117,8 @@ struct Published {
     /// What its image could not see at its last start.
     stranded: StrandedFiles,
     health: Health,
+    /// The largest of the files that served last, with its bytes, while the disk is full.
+    largest: Option<(u64, PathBuf)>,
     /// How the instance's replay differs from the log.
     findings: Option<ReplayFindings>,
     /// The entry whose request the replay needs and the log lacks.
@@ -319,8 +322,25 @@ impl InstanceMetrics {
     /// Returns what keeps a program that runs from doing its job.
     pub fn program_problems(&self, audience: Audience) -> Vec<Problem> {
         let mut problems = locked(&self.published).health.problems(audience);
+        problems.extend(self.largest_file_problem(audience));
         problems.extend(self.failed_calls().problem());
         problems
+    }
+
+    pub(crate) fn publish_largest(&self, largest: Option<(u64, PathBuf)>) {
+        locked(&self.published).largest = largest;
+    }
+
+    fn largest_file_problem(&self, audience: Audience) -> Option<Problem> {
+        let (bytes, path) = locked(&self.published).largest.clone()?;
+        let reason = format!(
+            "the disk is full, and the largest of the failed instance's files is {path:?}, with {} \
+             MiB; enlarge the disk, or delete that file if it holds no answered write",
+            bytes >> 20
+        );
+        // A file's name may be a user's.
+        let is_shown = audience == Audience::Operators && self.disk.check_before().is_err();
+        is_shown.then(|| Problem { code: "disk-full".to_owned(), reason, fails_check: true })
     }
 
     pub(crate) fn publish_stranded(&self, stranded: StrandedFiles) {
