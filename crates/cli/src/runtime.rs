@@ -1,7 +1,7 @@
 //! Runs a command's asynchronous part, and waits for the signals that stop it.
 
 use crate::Failure;
-use quorate_system::signals;
+use quorate_system::{blocking, signals};
 use std::{io::ErrorKind, net::SocketAddr};
 use tokio::{
     net::TcpListener,
@@ -18,7 +18,7 @@ pub(crate) fn block_on<F: Future>(future: F) -> Result<F::Output, Failure> {
 
 /// Creates the runtime of a server, with one thread per core.
 pub(crate) fn multi_threaded() -> Result<Runtime, Failure> {
-    let runtime = Builder::new_multi_thread().enable_all().build();
+    let runtime = Builder::new_multi_thread().enable_all().build().inspect(blocking::keep_thread);
     runtime.map_err(|error| Failure::failed("runtime", error))
 }
 

@@ -17,7 +17,6 @@ use quorate_replica::{
 use quorate_types::{Call, Slot};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
-    runtime::Builder,
     sync::mpsc::{self, Sender},
     time::{Instant, sleep_until},
 };
@@ -44,9 +43,9 @@ pub struct Host {
 }
 
 impl Host {
-    /// Starts the host's thread.
-    pub fn start<D: Disk>(parts: HostParts<D>) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+    /// Starts the host's thread, which drops `guard` at its end, and so in a panic.
+    pub fn start<D: Disk>(parts: HostParts<D>, guard: impl Send + 'static) -> io::Result<Self> {
+        let runtime = Program::runtime()?;
         let (work, receiver) = mpsc::channel(WORK_MAX);
         // Only the disk of the replica's own program is known.
         let disk = match &parts.reset {
@@ -64,7 +63,10 @@ impl Host {
         let backoff = RestoreBackoff::default();
         let worker = Worker { queue, restorer, history, backoff, metrics: Arc::clone(&metrics) };
         let builder = Program::thread("instance");
-        builder.spawn(move || runtime.block_on(worker.run()))?;
+        builder.spawn(move || {
+            let _guard = guard;
+            runtime.block_on(worker.run());
+        })?;
         Ok(Self { work, on_answers, metrics })
     }
 

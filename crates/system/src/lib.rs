@@ -5,6 +5,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`child`] | runs child processes, and decides when they restart |
+//! | [`blocking`] | keeps a thread for blocking work |
 //! | [`signals`] | waits for the signals that stop a process |
 //! | [`files`] | writes files that are complete or absent, also after a power loss |
 //! | [`sockets`] | asks the kernel which sockets listen, and whose process has opened a connection |
@@ -13,6 +14,7 @@
 //! | `ptrace` | restarts a traced thread; the only `unsafe` code |
 //! | `sync` | locks a mutex without regard to poisoning ([`locked`]) |
 
+pub mod blocking;
 pub mod child;
 pub mod clock;
 pub mod files;

@@ -30,7 +30,6 @@ use quorate_rollup::{
 use quorate_types::{Call, Digest, Index, Response, UnixMillis};
 use std::{io, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 use tokio::{
-    runtime::Builder,
     sync::{
         OwnedSemaphorePermit,
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -92,7 +91,7 @@ impl SequencerHost {
     ) -> io::Result<Self> {
         let states = KeptStates::beside(&plan.home);
         states.open().map_err(io::Error::other)?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = Program::runtime()?;
         let (work, queue) = unbounded_channel();
         let (stop, mut stopping) = watch::channel(());
         let (running, ended) = watch::channel(());

@@ -47,6 +47,7 @@ use crate::agreed::{self, AgreedValues};
 use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart, RunningPart};
+use quorate_system::blocking;
 use quorate_types::{Digest, UnixMillis};
 use restarts::Restartable;
 use settling::Settler;
@@ -56,6 +57,7 @@ use std::{
 };
 use timeline::with_timers;
 use tokio::{
+    runtime::{Builder, Runtime},
     task::spawn_blocking,
     time::{Instant, sleep, timeout, timeout_at},
 };
@@ -227,6 +229,11 @@ impl Program {
     /// Returns a thread that starts programs. Unoptimised, their futures need a large stack.
     pub(crate) fn thread(name: &str) -> std::thread::Builder {
         std::thread::Builder::new().name(name.to_owned()).stack_size(16 << 20)
+    }
+
+    /// Returns the runtime of such a thread.
+    pub(crate) fn runtime() -> std::io::Result<Runtime> {
+        Builder::new_current_thread().enable_all().build().inspect(blocking::keep_thread)
     }
 
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.

@@ -23,7 +23,6 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    runtime::Builder,
     sync::mpsc,
     time::{Instant, sleep, timeout},
 };
@@ -73,20 +72,25 @@ pub struct ReadHost {
 }
 
 impl ReadHost {
-    /// Starts the thread. `first` belongs to the first instance.
+    /// Starts the thread. `first` belongs to the first instance. The thread drops `guard` at its
+    /// end, and so in a panic.
     pub fn start<D: Disk>(
         history: CallHistory<D>,
         rules: CallRules,
         routes: Vec<String>,
         first: Arc<InstanceMetrics>,
+        guard: impl Send + 'static,
     ) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = Program::runtime()?;
         let (sender, jobs) = mpsc::channel(JOBS_MAX);
         let host =
             Self { jobs: sender, first: Arc::clone(&first), call_timeout: rules.call_timeout };
         let follower =
             Follower { history, rules, routes, first, jobs, dropped_size: 0, waiting: None };
-        Program::thread("read-instance").spawn(move || runtime.block_on(follower.run()))?;
+        Program::thread("read-instance").spawn(move || {
+            let _guard = guard;
+            runtime.block_on(follower.run());
+        })?;
         Ok(host)
     }
 
@@ -218,7 +222,7 @@ impl<D: Disk> Follower<D> {
             if let Some(reads) = self.waiting.take()
                 && running.next.0 == size
             {
-                self.read(&mut running, reads).await;
+                self.read(&mut running, reads).await?;
             }
         }
     }
@@ -278,17 +282,18 @@ impl<D: Disk> Follower<D> {
         work.await
     }
 
-    async fn read(&mut self, running: &mut Running<'_>, mut reads: Reads) {
+    async fn read(&mut self, running: &mut Running<'_>, mut reads: Reads) -> Result<(), String> {
         if Instant::now() >= reads.deadline {
-            return;
+            return Ok(());
         }
         let Some(first) = reads.calls.first() else {
-            return;
+            return Ok(());
         };
         running.program.begin_reads(first.time, first.seed).await;
         if running.program.awaits_restart() {
-            return;
+            return Ok(());
         }
+        let ended = running.program.count_ended_services().await;
         // Some servers serve one connection at a time, so none stays open.
         running.client.disconnect();
         running.has_served = true;
@@ -299,10 +304,15 @@ impl<D: Disk> Follower<D> {
             async move { client?.call(&call).await.ok() }
         });
         answer_all(calls, reads.deadline, &mut reads.answers, || _ = self.drop_reads()).await;
-        if running.program.find_ended_image(false).await.is_some()
-            || running.program.awaits_restart()
-        {
+        let has_ended_service = running.program.count_ended_services().await > ended;
+        if has_ended_service || running.program.find_ended_image(false).await.is_some() {
             reads.answers.clear();
+        }
+        // The first instance still has that service.
+        if has_ended_service {
+            Err("a read has ended one of its services".to_owned())
+        } else {
+            Ok(())
         }
     }
 

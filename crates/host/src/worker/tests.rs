@@ -154,20 +154,23 @@ impl Fixture {
         }
         let history = CallHistory { reader: log.reader(), rules: replica_rules() };
         let data = tempfile::tempdir().unwrap();
-        let host = Host::start(HostParts {
-            layer2: None,
-            instance: ServiceInstance::new(Endpoint::parse(address).unwrap(), rules),
-            history,
-            reset,
-            snapshots,
-            review: differences::plan(data.path()),
-            read_routes: Vec::new(),
-            is_at_genesis: fresh,
-            on_answers: Arc::new(move |slot, answers| {
-                let _ = sender.send((slot, answers));
-            }),
-            on_return: Arc::new(move |back| _ = returned.send(back)),
-        });
+        let host = Host::start(
+            HostParts {
+                layer2: None,
+                instance: ServiceInstance::new(Endpoint::parse(address).unwrap(), rules),
+                history,
+                reset,
+                snapshots,
+                review: differences::plan(data.path()),
+                read_routes: Vec::new(),
+                is_at_genesis: fresh,
+                on_answers: Arc::new(move |slot, answers| {
+                    let _ = sender.send((slot, answers));
+                }),
+                on_return: Arc::new(move |back| _ = returned.send(back)),
+            },
+            (),
+        );
         Self { log, host: host.unwrap(), answers, returns, data }
     }
 

@@ -132,25 +132,31 @@ impl Replica {
         let returns = sender.clone();
         let wait_max = Duration::from_millis(200);
         let data_dir = site.path("data");
-        let host = Host::start(HostParts {
-            // The program gets its port when it starts.
-            instance: ServiceInstance::new(Endpoint::parse("127.0.0.1:0").unwrap(), call_rules()),
-            layer2: Unbatcher::of(&PolicyChain::of(policy.clone()).unwrap(), &call_rules()),
-            history: CallHistory { reader: log.reader(), rules: rules() },
-            reset: Some(ResetMethod::Program(Box::new(site.plan()))),
-            snapshots: None,
-            review: ReviewPlan {
-                policy: policy.clone(),
-                epochs: Default::default(),
-                quorum: 3,
-                wait_max,
-                data_dir,
+        let host = Host::start(
+            HostParts {
+                // The program gets its port when it starts.
+                instance: ServiceInstance::new(
+                    Endpoint::parse("127.0.0.1:0").unwrap(),
+                    call_rules(),
+                ),
+                layer2: Unbatcher::of(&PolicyChain::of(policy.clone()).unwrap(), &call_rules()),
+                history: CallHistory { reader: log.reader(), rules: rules() },
+                reset: Some(ResetMethod::Program(Box::new(site.plan()))),
+                snapshots: None,
+                review: ReviewPlan {
+                    policy: policy.clone(),
+                    epochs: Default::default(),
+                    quorum: 3,
+                    wait_max,
+                    data_dir,
+                },
+                read_routes: Vec::new(),
+                is_at_genesis: items.len() == 1,
+                on_answers: Arc::new(move |_, answers| _ = sender.send(Notice::Answered(answers))),
+                on_return: Arc::new(move |back| _ = returns.send(Notice::Returned(back.slot))),
             },
-            read_routes: Vec::new(),
-            is_at_genesis: items.len() == 1,
-            on_answers: Arc::new(move |_, answers| _ = sender.send(Notice::Answered(answers))),
-            on_return: Arc::new(move |back| _ = returns.send(Notice::Returned(back.slot))),
-        });
+            (),
+        );
         let host = host.unwrap();
         Self { host, site, switch_time: GENESIS, policy, log, items, notices, records: 0 }
     }

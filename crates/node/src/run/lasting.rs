@@ -71,9 +71,9 @@ impl Lasting {
         let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
         let (reader, log) = (log.reader(), Arc::new(LogWriter::new(log)));
         let (answers_to, receiver) = watch::channel(None::<(Slot, Arc<Inbox>)>);
-        let host = start_host(config, &coverage, &reader, &recovered, receiver)?;
+        let host = start_host(config, &coverage, &reader, &recovered, receiver, fatal)?;
         let read_host =
-            start_read_host(config, host.as_ref(), history(config, &coverage, &reader))?;
+            start_read_host(config, host.as_ref(), history(config, &coverage, &reader), fatal)?;
         let rehearser = rehearser(config, host.as_ref(), history(config, &coverage, &reader));
         let (pruned_epoch, epoch) = watch::channel(PrunedEpoch::of(config));
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), epoch);
@@ -150,6 +150,7 @@ fn start_read_host(
     config: &Config,
     first: Option<&Host>,
     history: CallHistory<FileDisk>,
+    fatal: &Fatal,
 ) -> Result<Option<ReadHost>, RunError> {
     let routes = &config.file().instance.read_routes;
     let Some(plan) = config.program() else { return Ok(None) };
@@ -158,7 +159,13 @@ fn start_read_host(
         return Ok(None);
     }
     let host = first.zip(config.instance_rules()).map(|(first, rules)| {
-        ReadHost::start(history, rules, routes.clone(), Arc::clone(first.metrics()))
+        ReadHost::start(
+            history,
+            rules,
+            routes.clone(),
+            Arc::clone(first.metrics()),
+            fatal.guard("read-instance"),
+        )
     });
     host.transpose().map_err(RunError::no_thread)
 }
@@ -194,6 +201,7 @@ fn start_host(
     reader: &LogReader<FileDisk>,
     recovered: &Recovered<<Engine as Protocol>::Record>,
     answers_to: watch::Receiver<Option<(Slot, Arc<Inbox>)>>,
+    fatal: &Fatal,
 ) -> Result<Option<Host>, RunError> {
     let Some(instance) = config.instance() else { return Ok(None) };
     let Some(rules) = config.instance_rules() else { return Ok(None) };
@@ -220,7 +228,7 @@ fn start_host(
         }
     };
     let notify_of_return = notify.clone();
-    let host = Host::start(quorate_host::HostParts {
+    let parts = quorate_host::HostParts {
         layer2: Unbatcher::of(config.policies(), &rules),
         instance: ServiceInstance::new(instance.endpoint.clone(), rules),
         history: history(config, coverage, reader),
@@ -231,6 +239,6 @@ fn start_host(
         is_at_genesis,
         on_answers: Arc::new(move |slot, answers| notify(slot, Notice::Answered { slot, answers })),
         on_return: Arc::new(move |back| notify_of_return(back.slot, Notice::Returned(back))),
-    });
-    host.map(Some).map_err(RunError::no_thread)
+    };
+    Host::start(parts, fatal.guard("instance")).map(Some).map_err(RunError::no_thread)
 }
