@@ -373,6 +373,9 @@ impl Program {
             return Err(error);
         }
         self.allow_exits();
+        if self.plan.rules().image.is_some() {
+            ProgramVersions::beside(&self.plan.home).note_overlay();
+        }
         info!(at = %address, "the service's program runs");
         let guard = self.guard_id().filter(|_guard| self.wiring.is_on_machine());
         let open = guard.map(|guard| reachable::open_ports(guard, port, self.plan.rules()));

@@ -65,7 +65,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 use std::{
-    env, io,
+    env, fs, io,
     path::{Path, PathBuf},
 };
 pub(super) use supervisor::EXIT_TIMEOUT;
@@ -121,6 +121,18 @@ pub(super) struct Sandbox {
     pub(super) behaviour: Behaviour,
 }
 
+/// If memory runs out, the kernel kills a process of the program before its replica, which would
+/// take the votes and the log with it. A rehearsal's processes go even earlier.
+fn yield_to_replica() {
+    const PATH: &str = "/proc/self/oom_score_adj";
+    const SCORE: i32 = 500;
+    let score = fs::read_to_string(PATH).ok().and_then(|text| text.trim().parse::<i32>().ok());
+    if score.is_some_and(|score| score < SCORE) {
+        // A program can run without this protection.
+        let _ = fs::write(PATH, SCORE.to_string());
+    }
+}
+
 /// Returns the paths at which a program sees the folders that it writes to, each with a name.
 pub(super) fn own_folders(
     sandbox: Option<&Sandbox>,
@@ -167,6 +179,8 @@ impl Sandbox {
         if self.is_sealed() {
             seal::note_machine_sockets(&self.home)?;
             seal::yield_memory()?;
+        } else {
+            yield_to_replica();
         }
         match &self.network {
             Some(place) => place.join()?,

@@ -6,7 +6,18 @@ use crate::program::{
 };
 use quorate_system::locked;
 use rustix::process::{Resource, getrlimit};
-use std::{collections::BTreeMap, fs, io, sync::Mutex};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::PathBuf,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+/// A probe needs processes, which a version that must be replaced may have used up.
+static HAS_NETWORKS: AtomicBool = AtomicBool::new(false);
 
 impl Mechanism {
     /// Checks that this machine offers the mechanism. The first call takes a few milliseconds.
@@ -86,11 +97,19 @@ impl Profile {
 
     /// Checks that this machine can make the version's network, if it has one of its own.
     pub fn check_own_network(&self) -> Result<(), ProgramError> {
-        if !self.has_own_network() {
+        if !self.has_own_network() || HAS_NETWORKS.load(Relaxed) {
             return Ok(());
         }
-        let outcome = Probe::Network.run_in_child().unwrap_or_else(|error| Err(error.to_string()));
-        outcome.map(drop).map_err(ProgramError::NoNetwork)
+        let outcome = Probe::Network.run_in_child().map_err(|error| ProgramError::Start {
+            command: "a probe of the network".to_owned(),
+            reason: error.to_string(),
+        })?;
+        outcome.map(|_answer| Self::note_own_network()).map_err(ProgramError::NoNetwork)
+    }
+
+    /// Spares that probe, because such a network has started here.
+    pub(in crate::program) fn note_own_network() {
+        HAS_NETWORKS.store(true, Relaxed);
     }
 
     /// Checks that this machine offers all mechanisms, and enough descriptors.
@@ -118,6 +137,9 @@ impl Profile {
     }
 }
 
+/// The stores on whose file system an image can write.
+static OVERLAY_STORES: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+
 impl ProgramVersions {
     /// Checks that an image could write to this store's file system.
     pub fn check_overlay(&self) -> Result<(), FilesError> {
@@ -127,7 +149,16 @@ impl ProgramVersions {
             let outcome = Probe::Image.run_in_child_at(Some(&folder));
             files::remove_written(&folder).and(outcome)?.map(drop).map_err(io::Error::other)
         };
-        probe().map_err(FilesError::at(self.path()))
+        if !locked(&OVERLAY_STORES).contains(self.path()) {
+            probe().map_err(FilesError::at(self.path()))?;
+            self.note_overlay();
+        }
+        Ok(())
+    }
+
+    /// Spares that probe, because an image has started here.
+    pub(in crate::program) fn note_overlay(&self) {
+        locked(&OVERLAY_STORES).insert(self.path().to_owned());
     }
 }
 

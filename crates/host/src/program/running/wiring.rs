@@ -10,7 +10,7 @@ use super::{output::ProgramOutput, part::Part};
 use crate::{
     listener::{self, Listener},
     program::{
-        Author, InstanceAddress, ProgramError, ProgramPlan,
+        Author, InstanceAddress, Profile, ProgramError, ProgramPlan,
         address::AddressSearch,
         mail_file::MailFile,
         port::{ExposedPorts, ProgramPorts},
@@ -118,6 +118,7 @@ impl Wiring {
             wiring.mail_file = mail_file.transpose().map_err(|error| plan.start_error(&error))?;
             let network = NetworkPlan::Own(subnet.clone());
             wiring.holder = Some(Holder::start(plan, network, wiring.mail_file.as_ref()).await?);
+            Profile::note_own_network();
             wiring.images_by_port = parts.iter().flat_map(Part::named_ports).collect();
             wiring.subnet = Some(subnet);
             return Ok(wiring);

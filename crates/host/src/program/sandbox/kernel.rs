@@ -158,7 +158,13 @@ impl Probe {
         if let Some(folder) = folder {
             command.current_dir(folder);
         }
-        let output = command.stdin(Stdio::null()).output()?;
+        let output = command.stdin(Stdio::null()).output().map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => io::Error::other(
+                "no process can start, because the limit on tasks is reached; raise TasksMax= or \
+                 `ulimit -u`, or end the program's processes with `quorate deploy --again`",
+            ),
+            _ => error,
+        })?;
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         match output.status.signal() {
             None if output.status.success() => Ok(Ok(text)),
