@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that `postgres-2.sh` loads exactly what it has saved, or fails and names the object.
+"""Checks that `postgres-3.sh` loads exactly what it has saved, or fails and names the object.
 
 Each seed creates a random database. The comparison reads every row and asks the server who may do
 what, so it shares nothing with the script's fingerprint.
@@ -43,6 +43,7 @@ from postgres_data import (
 
 FIRST = "postgres.sh"
 SECOND = "postgres-2.sh"
+NEWEST = "postgres-3.sh"
 USER = "First user"
 
 SESSION = (
@@ -198,7 +199,7 @@ class Database:
             lines = sorted({*before.get(name, [])} ^ {*after.get(name, [])})
             raise Wrong(f"the dump has changed {name}: {str(lines)[:400]}")
 
-    def try_verb(self, verb: str, script: str = SECOND) -> str | None:
+    def try_verb(self, verb: str, script: str = NEWEST) -> str | None:
         """Returns the failure of a script, if any."""
         command = shlex.join(["docker-entrypoint.sh", "postgres", *self.options])
         result = self.space.run_script(
@@ -213,11 +214,11 @@ class Database:
         require(
             not list(self.volume.rglob("postmaster.pid")), f"{verb} has left its server running"
         )
-        if script == SECOND and verb == "load":
+        if script == NEWEST and verb == "load":
             self.space.dumped += result.returncode == 0
         return result.stderr if result.returncode else None
 
-    def run(self, verb: str, script: str = SECOND) -> None:
+    def run(self, verb: str, script: str = NEWEST) -> None:
         failure = self.try_verb(verb, script)
         require(failure is None, f"{verb} has failed: {failure}")
 
@@ -400,7 +401,7 @@ def check_command(create: Create) -> None:
     database.require_contents(before)
     for command in ["app-entrypoint.sh --workers 4", "su postgres -c 'postgres -D data'"]:
         result = database.space.run_script(
-            SECOND, "note", database.volume, database.programs, command=command
+            NEWEST, "note", database.volume, database.programs, command=command
         )
         require(result.returncode == 0, f"with {command}: {result.stderr}")
 
@@ -454,6 +455,44 @@ def check_many_batches(create: Create) -> None:
     require(order == ["9", "10", "11"], f"the rows have the order {order}")
 
 
+VIEWS = """
+create table drafts (t text, price int);
+insert into drafts values (E'tea\\n\\\\.', 450), ('cake', 20), (null, 3000);
+create materialized view "100% sold" as table drafts;
+create unique index on "100% sold" (price);
+create materialized view ranking as select price from "100% sold" order by price desc;
+create materialized view later as table drafts with no data;
+"""
+
+
+def check_materialised_views(create: Create) -> None:
+    database = create()
+    database.execute(f"{VIEWS} update drafts set price = 1;")
+    shown = """select t from "100% sold" where price = 450; table ranking;
+        select relname, relkind, relispopulated from pg_class where relkind = 'm' order by 1;"""
+    before = database.execute(shown)
+    for _attempt in range(2):
+        database.dump()
+        after = database.execute(shown)
+        require(after == before, f"the views show {after!r} instead of {before!r}")
+    refreshed = database.execute(
+        'delete from drafts where t is distinct from \'cake\';'
+        'refresh materialized view concurrently "100% sold"; table "100% sold";'
+    )
+    require(refreshed == "cake|1", f"a refresh gives {refreshed!r}")
+
+
+def check_second_script(create: Create) -> None:
+    database = create()
+    before = database.fill(VIEWS)
+    database.run("save", SECOND)
+    database.run("load")
+    database.require_contents(before)
+    database.run("save", SECOND)
+    database.run("load", SECOND)
+    database.require_contents(before)
+
+
 def check_first_script(create: Create) -> None:
     noted = create()
     parts = ["partitions", "inheritance", "large objects", "extensions", "computed objects"]
@@ -479,7 +518,7 @@ def check_first_script_is_held(create: Create, hazard: Hazard) -> None:
     database.run("note")
     database.run("save", FIRST)
     database.run("load", FIRST)
-    require_failure(database.try_verb("compare"), hazard.named, "postgres-2")
+    require_failure(database.try_verb("compare"), hazard.named, "postgres-3")
 
 
 def check_other_uses_of_ids(create: Create) -> None:
@@ -490,7 +529,7 @@ def check_other_uses_of_ids(create: Create) -> None:
         ("drop table events; create function stamp() returns int8 return txid_current()", "stamp"),
     ]:
         database.execute(statement)
-        require_failure(database.try_verb("compare"), named, "postgres-2")
+        require_failure(database.try_verb("compare"), named, "postgres-3")
 
 
 HELD_FOR_FIRST_SCRIPT = {
@@ -562,6 +601,8 @@ def list_checks(seeds: range) -> Iterator[tuple[str, Callable[[Create], None]]]:
     yield "logs are deleted and unknown files are named", check_files
     yield "dropped defaults stay dropped", check_missing_defaults
     yield "a large dump is sorted", check_many_batches
+    yield "a materialised view keeps its rows", check_materialised_views
+    yield "the second script's dump loads", check_second_script
     yield "the first script's dump is verified and loads", check_first_script
     for name, hazard in HELD_FOR_FIRST_SCRIPT.items():
         check = partial(check_first_script_is_held, hazard=hazard)

@@ -16,6 +16,8 @@
 //! - Edition 5. **The scripts `postgres` and `mariadb`:** They mean `postgres-2` and `mariadb-2`. A
 //!   version has the script's hash, never its name. Before, they meant `postgres-1` and
 //!   `mariadb-1`. Raising the edition replaces those, if they are inherited.
+//! - Edition 6. **The script `postgres`:** It means `postgres-3`, which keeps the rows of a
+//!   materialised view. `postgres-2` refreshed it.
 
 use serde::{Deserialize, Serialize};
 

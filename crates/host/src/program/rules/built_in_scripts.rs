@@ -1,7 +1,7 @@
 //! The dump scripts that every member has. Logs replay through their texts, so a correction gets a
 //! new name. A family's name means its newest script in a version's edition.
 //!
-//! `docs/tasks/database.md` has what users usually meet. These are the further rules of the second
+//! `docs/tasks/database.md` has what users usually meet. These are the further rules of the newest
 //! scripts. Both leave empty files, settings, keys and certificates in the data folder, and fail on
 //! an unreadable folder other than `lost+found`.
 //!
@@ -19,8 +19,9 @@
 //! - It also fails on databases that refuse connections, an extension's changed dictionaries, own
 //!   tables in system schemas, `ALTER ROLE ALL SET`, outdated generated columns, and a definition
 //!   that would now find another overload, such as a view with `@>` that is older than `intarray`.
-//! - It does not keep the ICU provider of `template0`. Materialised views are refreshed as their
-//!   owners, so they get only the rows that policies show those roles.
+//! - It does not keep the ICU provider of `template0`.
+//! - A materialised view keeps its rows. They are sorted like a table's, unless its definition has
+//!   `ORDER BY`, and one refresh has written them all.
 //! - Transaction ids keep growing, because each dump moves the counter to the next multiple of
 //!   2^20. Members' counters differ slightly, so their dumps differ if the counters lie on both
 //!   sides of a multiple.
@@ -59,9 +60,10 @@ macro_rules! script {
 }
 
 /// Within a family, the oldest comes first.
-pub(crate) static ALL: [BuiltInScript; 4] = [
+pub(crate) static ALL: [BuiltInScript; 5] = [
     script!("postgres", 1, 0, "postgres.sh"),
     script!("postgres", 2, 5, "postgres-2.sh"),
+    script!("postgres", 3, 6, "postgres-3.sh"),
     script!("mariadb", 1, 0, "mariadb.sh"),
     script!("mariadb", 2, 5, "mariadb-2.sh"),
 ];

@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const TEXT_BYTES_MAX: usize = 32 << 10;
+const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// A script that replaces the files which differ between members with a dump, and loads that again.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -228,7 +228,7 @@ mod tests {
             (&b"rm a\n"[..], "#!/bin/sh"),
             (b"", "#!/bin/sh"),
             (b"\xff\xfe#\0!\0", "UTF-8"),
-            (long.as_bytes(), "32 KiB"),
+            (long.as_bytes(), "64 KiB"),
         ] {
             assert!(parse(bytes).unwrap_err().to_string().contains(cause), "{cause}");
         }
