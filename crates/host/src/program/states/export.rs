@@ -14,7 +14,8 @@ use crate::program::{
     store_folder::shows_damage,
 };
 use std::{
-    fs::{File, TryLockError},
+    ffi::OsString,
+    fs::{self, File, TryLockError},
     io,
     path::{Path, PathBuf},
     time::Duration,
@@ -26,6 +27,8 @@ const STATE_COPIES: u64 = 3;
 
 /// This stays free, which is more than the replica's instance needs.
 const SPARE_BYTES: u64 = 512 << 20;
+
+const OVERLAYS: &str = ".overlays";
 
 const ROOM_PERIOD: Duration = Duration::from_millis(100);
 
@@ -99,15 +102,37 @@ impl ExportFolder {
     }
 
     /// Copies the folders of its stopped program into another one, durably.
+    /// What each image has written outside its volumes goes to `.overlays/NAME`.
     pub fn copy_files_to(&self, to: &Path) -> Result<(), FilesError> {
         let home = self.home();
         files::wait_for_previous(&home)?;
-        for root in ROOTS {
-            let folder = home.join(root);
+        let roots = ROOTS.map(|root| (home.join(root), to.join(root)));
+        let overlay_of = |(name, home): (OsString, PathBuf)| {
+            (files::changes(&home), to.join(OVERLAYS).join(name))
+        };
+        let overlays = self.images().into_iter().map(overlay_of);
+        for (folder, copy) in
+            roots.into_iter().chain(overlays.filter(|(folder, _)| folder.is_dir()))
+        {
             files::restore_folder_permissions(&folder);
-            copy_all(&folder, &to.join(root)).map_err(FilesError::at(&folder))?;
+            // A whiteout is a device, which no copy has.
+            copy_all(&folder, &copy).map_err(FilesError::at(&folder))?;
         }
         files::sync_all(to).map_err(FilesError::at(to))
+    }
+
+    /// Returns the name and the private folder of each image that its program may have run.
+    fn images(&self) -> Vec<(OsString, PathBuf)> {
+        let home = self.home();
+        let store = KeptStates::beside(&home);
+        let newest = store.newest().map(|(manifest, _folder)| manifest.version);
+        let version = newest.or(store.versions().stored_first());
+        let rules = version.and_then(|version| store.versions().rules_of(&version));
+        let name = rules.and_then(|rules| rules.image?.name).unwrap_or("program".to_owned());
+        let further = fs::read_dir(files::further(&home)).into_iter().flatten().flatten();
+        let mut all = Vec::from_iter(further.map(|entry| (entry.file_name(), entry.path())));
+        all.push((name.into(), home));
+        all
     }
 }
 
