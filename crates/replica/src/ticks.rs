@@ -45,6 +45,13 @@ pub fn probe_after_command(salt: Salt) -> Request {
     marked(COMMAND_MARK, salt)
 }
 
+/// Returns the probe that ends a trial because a timer is due. The program gets it, and it counts
+/// for erasure like that after a command.
+#[must_use]
+pub fn probe_for_timers(salt: Salt) -> Request {
+    probe_after_command(salt)
+}
+
 fn marked(mark: [u8; 8], mut salt: Salt) -> Request {
     salt.0[..mark.len()].copy_from_slice(&mark);
     probe(salt)

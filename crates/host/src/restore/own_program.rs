@@ -181,11 +181,11 @@ impl OwnProgram {
         Ok(())
     }
 
-    /// Publishes its clock, unless its version is on trial.
+    /// Publishes its clock, and whether its version is on trial.
     pub(crate) fn publish_timers(&self) {
-        let takes_ticks = self.was_called || self.has_own_files == Some(true);
-        let clock = if takes_ticks { self.process.ticking_clock() } else { None };
-        self.metrics.timers.publish(clock, self.process.timer_time());
+        let is_on_trial = !self.was_called && self.has_own_files != Some(true);
+        let clock = self.process.ticking_clock().filter(|_| !is_on_trial || !self.has_layer2);
+        self.metrics.timers.publish(clock, self.process.timer_time(), is_on_trial);
     }
 
     /// Scans the log up to the instance's next request. Returns whether a switch is due.
@@ -278,7 +278,8 @@ impl OwnProgram {
         Ok(())
     }
 
-    /// Frees what a stopped program has left on a full disk, and names what only operators may delete.
+    /// Frees what a stopped program has left on a full disk, and names what only operators may
+    /// delete.
     async fn make_room(&self) -> Result<(), StateLoss> {
         let mut largest = None;
         if self.metrics.disk.check_before().is_err() {

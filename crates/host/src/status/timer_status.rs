@@ -21,11 +21,17 @@ struct Published {
     /// `None` unless the program takes ticks.
     clock: Option<ClockView>,
     spent: Duration,
+    is_on_trial: bool,
 }
 
 impl TimerStatus {
-    pub(crate) fn publish(&self, clock: Option<ClockView>, spent: Duration) {
-        *locked(&self.0) = Published { clock, spent };
+    pub(crate) fn publish(&self, clock: Option<ClockView>, spent: Duration, is_on_trial: bool) {
+        *locked(&self.0) = Published { clock, spent, is_on_trial };
+    }
+
+    /// Whether the program's version is on trial, so that a tick would not reach its timers.
+    pub fn is_on_trial(&self) -> bool {
+        locked(&self.0).is_on_trial
     }
 
     /// Returns how long the timers have taken since the last switch.
@@ -67,11 +73,11 @@ mod tests {
     fn long_timers_first_need_a_checkpoint_and_then_name_the_way_out() {
         let status = TimerStatus::default();
         for (seconds, needs_checkpoint) in [(119, false), (299, true)] {
-            status.publish(None, Duration::from_secs(seconds));
+            status.publish(None, Duration::from_secs(seconds), false);
             assert_eq!(status.needs_checkpoint(), needs_checkpoint);
             assert_eq!(status.warning(None), None);
         }
-        status.publish(None, TICKS_UNTIL);
+        status.publish(None, TICKS_UNTIL, false);
         for (interval, remedy) in [(0, "--checkpoint-entries"), (9, "checkpoint-held")] {
             assert!(status.warning(Some(interval)).unwrap().reason.contains(remedy));
         }

@@ -4,7 +4,7 @@ use crate::api::backend::Node;
 use quorate_host::InstanceState;
 use quorate_replica::{
     answers::is_unanswered,
-    ticks::{Ticker, tick},
+    ticks::{Ticker, probe_for_timers, tick},
 };
 use quorate_system::clock::wall_clock;
 use std::time::Duration;
@@ -26,7 +26,9 @@ pub(crate) async fn tick_for_timers(node: Node) {
         let is_in_step = matches!(instance.state(), InstanceState::InStep { .. });
         let clock = if is_in_step { instance.timers.clock() } else { None };
         if ticker.is_due(began.elapsed(), wall_clock(), clock) {
-            let ordered = node.submit_own(tick).await.ok().flatten();
+            // Only a call ends a trial, during which the timers would wait for a visitor.
+            let request = if instance.timers.is_on_trial() { probe_for_timers } else { tick };
+            let ordered = node.submit_own(request).await.ok().flatten();
             let is_answered = ordered.is_some_and(|tick| !is_unanswered(&tick.proven.response));
             debug!(is_answered, "a tick was submitted");
             ticker.on_ordered(began.elapsed(), is_answered);
