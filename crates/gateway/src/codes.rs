@@ -372,6 +372,11 @@ codes! {
     COPY_OWN_PATH = 403 "copy-own-path":
         "Replicas use this path to control their service instances (`reset_url`, `save_url` or \
          `load_url`). Clients cannot call it, or any path that a server could take for it.";
+    HEADER_UNLISTED = 400 "header-unlisted":
+        "A write has reached `quorate proxy --sign` with a header that the program would not get, \
+         and could mean something else without it. Nothing was sent. If the program needs the \
+         header, deploy it in `headers` of `users`, and give each proxy --pass-header. Both are \
+         needed. If the sign-on adds it, or it changes nothing, give the proxy --drop-header.";
     USER_NAME = 400 "user-name":
         "A person's name must have 1 to 100 ASCII letters, digits or characters of ._@+-, and must \
          be sent once. The program has not seen the request. Let the sign-on proxy send another \

@@ -3,6 +3,9 @@
 //! Every member reads what is ordered. A sign-on's cookies and tokens would let it become that
 //! person at their own organisation, so only listed headers and the program's own cookies go on.
 //!
+//! A write may mean something else without one of its headers. So it is refused, unless that header
+//! is known to come from a browser or a sign-on.
+//!
 //! Every member also knows the tokens in a person's forms. So only this side can tell that another
 //! site has caused a request.
 //!
@@ -47,6 +50,17 @@ const OF_LISTENER: [&str; 12] = [
     ACCEPT_GZIP,
 ];
 
+/// What browsers, proxies and sign-ons add, and no page's script. A name may end with `*`.
+const HARMLESS: &str = "accept-charset alt-used connection device-memory dnt downlink dpr \
+    early-data ect keep-alive pragma priority proxy-connection purpose rtt save-data sec-* \
+    service-worker* te upgrade-insecure-requests user-agent viewport-width width x-client-data \
+    x-moz baggage cdn-loop cf-* forwarded sentry-trace traceparent tracestate true-client-ip via \
+    x-amzn-* x-b3-* x-cloud-trace-context x-correlation-id x-envoy-* x-forwarded-* x-original-* \
+    x-real-ip x-request-id x-request-start x-scheme \
+    authorization gap-* mellon* oidc* proxy-authorization remote-* remote_* shib-* x-access-token \
+    x-auth-request-* x-authentik-* x-goog-* x-ms-client-principal* x-ms-token-* x-pomerium-* \
+    x-remote-* x-vouch-* x-webauth-* quorate-* signature signature-input signed-user";
+
 /// What remains of a head must fit a gateway's limit, with its signature.
 const HEAD_BYTES_MAX: usize = 14 << 10;
 
@@ -60,6 +74,8 @@ const LOGGED_NAMES_MAX: usize = 64;
 pub struct SignOn {
     user_header: HeaderName,
     passed: Vec<HeaderName>,
+    /// The further headers that a write may lose.
+    harmless: Vec<HeaderName>,
     origins: Vec<String>,
     dropped: Mutex<HashSet<HeaderName>>,
     missing_name: Once,
@@ -69,7 +85,14 @@ impl SignOn {
     /// `passed` are further headers for the program. The pages of `origins` may act for people.
     #[must_use]
     pub fn new(user_header: HeaderName, passed: Vec<HeaderName>, origins: Vec<String>) -> Self {
-        Self { user_header, passed, origins, dropped: Mutex::default(), missing_name: Once::new() }
+        let (harmless, dropped) = Default::default();
+        Self { user_header, passed, harmless, origins, dropped, missing_name: Once::new() }
+    }
+
+    /// Lets writes lose these headers too.
+    #[must_use]
+    pub fn dropping(self, harmless: Vec<HeaderName>) -> Self {
+        Self { harmless, ..self }
     }
 
     /// Leaves only the headers that may be ordered, and names the person in `Signed-User`.
@@ -81,8 +104,9 @@ impl SignOn {
                 tracing::info!(%header, "a request lacks the name, which only public routes allow");
             });
         }
+        let is_write = !matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS);
         if self.is_from_other_site(head) {
-            if !matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
+            if is_write {
                 return Err(codes::ORIGIN_REFUSED.refusal("another site's page has sent this"));
             }
             // A link may lead here, but no image, frame or script of another site acts as anybody.
@@ -98,8 +122,15 @@ impl SignOn {
             }
             if self.passes(header) {
                 kept.append(header, value.clone());
-            } else if header != COOKIE && header != self.user_header {
+            } else if !self.is_harmless(header) {
                 self.log_dropped(header);
+                if is_write {
+                    return Err(codes::HEADER_UNLISTED.refusal(format!(
+                        "the program would not get the header {header}, so nothing was sent. If it \
+                         needs it, the operators add it to `headers` of `users`, and pass \
+                         --pass-header {header} to this proxy; otherwise --drop-header {header}"
+                    )));
+                }
             }
         }
         if let Some(name) = name {
@@ -120,6 +151,16 @@ impl SignOn {
     fn passes(&self, header: &HeaderName) -> bool {
         let name = header.as_str();
         always_passes(name) || OF_LISTENER.contains(&name) || self.passed.contains(header)
+    }
+
+    fn is_harmless(&self, header: &HeaderName) -> bool {
+        let matches = |known: &str| match known.strip_suffix('*') {
+            Some(prefix) => header.as_str().starts_with(prefix),
+            None => header == known,
+        };
+        [&COOKIE, &self.user_header].contains(&header)
+            || self.harmless.contains(header)
+            || HARMLESS.split(' ').any(matches)
     }
 
     /// Some sign-ons send an empty header on the routes that they exempt.
@@ -192,7 +233,8 @@ mod tests {
             HeaderName::from_static("x-user"),
             vec![HeaderName::from_static("x-page-size")],
             vec!["https://app.example".to_owned()],
-        );
+        )
+        .dropping(vec![HeaderName::from_static("x-full-name")]);
         let mut request = http::Request::builder().method(method).header("host", "notes.example");
         for (name, value) in lines.iter().map(|line| line.split_once(": ").unwrap()) {
             request = request.header(name, value.as_bytes());
@@ -230,6 +272,15 @@ mod tests {
         {
             assert_eq!(filtered("GET", names), "user-name");
         }
+    }
+
+    #[test]
+    fn a_write_that_would_lose_an_unknown_header_is_refused() {
+        let lines =
+            ["x-user: ana", "user-agent: a", "sec-ch-ua: b", "x-http-method-override: DELETE"];
+        assert_eq!(filtered("POST", &lines), "header-unlisted");
+        assert_eq!(filtered("POST", &lines[..3]), "signed-user: ana");
+        assert_eq!(filtered("GET", &lines), "signed-user: ana");
     }
 
     #[test]

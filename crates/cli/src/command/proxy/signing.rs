@@ -22,6 +22,10 @@ pub(super) struct SigningArguments {
     /// repeated
     #[arg(long, value_name = "NAME", requires = "sign")]
     pass_header: Vec<HeaderName>,
+    /// A header that the program does not need, such as one that your sign-on adds. A write with an
+    /// unknown header is refused otherwise. It may be repeated
+    #[arg(long, value_name = "NAME", requires = "sign")]
+    drop_header: Vec<HeaderName>,
 }
 
 impl SigningArguments {
@@ -49,7 +53,8 @@ impl SigningArguments {
         for name in &self.pass_header {
             check_further_header(name.as_str(), header.as_str()).map_err(refuse)?;
         }
-        let sign_on = SignOn::new(header, self.pass_header.clone(), origins.to_vec());
+        let sign_on = SignOn::new(header, self.pass_header.clone(), origins.to_vec())
+            .dropping(self.drop_header.clone());
         Ok(Some((keys::request_signer(key)?, sign_on)))
     }
 }
