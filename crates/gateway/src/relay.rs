@@ -104,7 +104,13 @@ impl<U: Upstream> Handler for RelayHandler<U> {
     fn check(&self, call: Call<'_>) -> Result<(), Refusal> {
         let Some(origin) = call.origin else { return Ok(()) };
         let is_own = |url: ProxyUrl| origin.to_str().is_ok_and(|origin| url.is_origin(origin));
-        if ProxyUrl::from_head(call.head).is_some_and(is_own) || call.writer.cors.allows(origin) {
+        // Under `Referrer-Policy: no-referrer`, a page's own form names no origin.
+        let site = call.head.headers.get("sec-fetch-site");
+        let is_own_form = origin == "null" && site.is_some_and(|site| site == "same-origin");
+        if is_own_form
+            || ProxyUrl::from_head(call.head).is_some_and(is_own)
+            || call.writer.cors.allows(origin)
+        {
             return Ok(());
         }
         let origin = String::from_utf8_lossy(origin.as_bytes());

@@ -42,10 +42,12 @@ impl SigningArguments {
             return Ok(None);
         };
         let refuse = |reason: String| Failure::usage("proxy-setting", reason);
-        if origins.iter().any(|origin| origin == "*") {
-            return Err(refuse(
-                "with --origin '*', every web page could act as your people".into(),
-            ));
+        // Any page can open a frame whose origin is `null`.
+        if let Some(origin) = origins.iter().find(|origin| ["*", "null"].contains(&origin.as_str()))
+        {
+            return Err(refuse(format!(
+                "with --origin '{origin}', every web page could act as your people"
+            )));
         }
         if always_passes(header.as_str()) {
             return Err(refuse(format!("browsers send {header}, so it cannot name a person")));

@@ -254,6 +254,7 @@ fn a_proxy_signs_only_where_nobody_else_can_name_a_person() {
         ("--listen unix:a --user-header X-User --origin *", "proxy-setting"),
         ("--listen unix:a --user-header X-User --pass-header X_User", "proxy-setting"),
         ("--listen unix:a --user-header X-User --pass-header Cookie", "proxy-setting"),
+        ("--listen unix:a --user-header X-User --origin null", "proxy-setting"),
         ("--listen unix:a --user-header HX-User", "proxy-setting"),
     ] {
         user.line(&format!("{proxy} {options}")).fails(2, code);
