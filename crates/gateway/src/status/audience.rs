@@ -14,6 +14,9 @@ const OPERATORS_ONLY: &str =
 pub const HIDDEN_VARIABLES: &str =
     "0000000000000000000000000000000000000000000000000000000000000000";
 
+/// What the public reads instead of the rules of `users`.
+const HIDDEN_USERS: &str = r#"users-{"header":"","organisations":{}}"#;
+
 /// The codes whose reasons consist only of our own words, numbers and names of headers.
 const PUBLIC_REASONS: [&str; 3] = ["replay-differs", "log-needed", "log-kept"];
 
@@ -78,6 +81,9 @@ impl ProgramRules {
     fn hide_hashes(&mut self) {
         self.first_version = None;
         self.agree.iter_mut().for_each(hide_variables);
+        // They name the organisations' addresses, and the routes that need no login.
+        let of_users = self.agree.iter_mut().filter(|rule| rule.starts_with("users-"));
+        of_users.for_each(|rule| HIDDEN_USERS.clone_into(rule));
     }
 }
 
@@ -121,7 +127,7 @@ mod tests {
     }
 
     fn rules() -> Value {
-        let agree = ["trace", "env-file-SECRET", "bundle-SECRET"];
+        let agree = ["trace", "env-file-SECRET", "bundle-SECRET", "users-SECRET"];
         json!({ "agree": agree, "first_version": "SECRET", "warnings": [] })
     }
 
@@ -150,7 +156,7 @@ mod tests {
         let [public, developers, operators] =
             [Audience::Public, Audience::Developers, Audience::Operators]
                 .map(|audience| json!(status.clone().shown_to(audience)));
-        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 12, 12]);
+        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 13, 13]);
         assert_eq!(public["problems"][0]["code"], "program-ended");
         assert_eq!([&public["copy"]["code"], &public["copy"]["url"]], ["program-ended", "program"]);
     }
@@ -164,7 +170,7 @@ mod tests {
         let report = SequencerReport { instance, ..SequencerReport::default() };
         let [public, operators] = [Audience::Public, Audience::Operators]
             .map(|audience| json!(report.clone().shown_to(audience)));
-        assert_eq!([&public, &operators].map(count_secrets), [0, 5]);
+        assert_eq!([&public, &operators].map(count_secrets), [0, 6]);
         assert_eq!(public["instance"]["code"], "program-ended");
     }
 }

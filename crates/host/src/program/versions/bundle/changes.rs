@@ -47,24 +47,49 @@ impl Side<'_> {
     }
 
     /// Returns the options that no service has.
-    fn options(&self) -> [(&'static str, String); 8] {
-        let rules = self.rules;
+    fn options(&self) -> [(&'static str, String); 10] {
+        // No field is left out, so that a new option cannot be missed.
+        let Profile {
+            edition,
+            mechanisms,
+            replace,
+            own_ports,
+            checkpoint_entries,
+            volatile,
+            image,
+            dump,
+            mail,
+            // The lines of the services have these.
+            root: _,
+            env_file: _,
+            bundle: _,
+            with: _,
+            // It has lines of its own.
+            users: _,
+            // No option sets these.
+            folder: _,
+            contained: _,
+            again: _,
+            once: _,
+        } = self.rules;
         let list =
             |items: Vec<String>| if items.is_empty() { "none".into() } else { items.join(",") };
         let number = |value: Option<u64>| value.map_or("the default".into(), |it| it.to_string());
-        let mechanisms = rules.mechanisms.iter().map(|mechanism| mechanism.name().to_owned());
-        let port = rules.image.as_ref().and_then(|image| image.port);
-        let scripts = rules.dump.iter().flat_map(|dump| &dump.scripts);
+        let mechanisms = mechanisms.iter().map(|mechanism| mechanism.name().to_owned());
+        let port = image.as_ref().and_then(|image| image.port);
+        let scripts = dump.iter().flat_map(|dump| &dump.scripts);
         let scripts = scripts.map(|(name, hash)| format!("{name}={hash:.12}"));
         [
-            ("edition", rules.edition.to_string()),
+            ("edition", edition.to_string()),
             ("agree", list(mechanisms.collect())),
             ("service-port", number(port.map(u64::from))),
-            ("checkpoint-entries", number(rules.checkpoint_entries)),
-            ("dump-entries", number(rules.dump.as_ref().and_then(|dump| dump.entries))),
+            ("own-port", list(own_ports.iter().map(ToString::to_string).collect())),
+            ("checkpoint-entries", number(*checkpoint_entries)),
+            ("dump-entries", number(dump.as_ref().and_then(|dump| dump.entries))),
             ("dump", list(scripts.collect())),
-            ("volatile-field", list(rules.volatile.iter().cloned().collect())),
-            ("the body rules", list(rules.replace.iter().map(ToString::to_string).collect())),
+            ("mail", list(mail.iter().cloned().collect())),
+            ("volatile-field", list(volatile.iter().cloned().collect())),
+            ("the body rules", list(replace.iter().map(ToString::to_string).collect())),
         ]
     }
 }
