@@ -388,6 +388,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          again only as its `restart` says, and waits for up to a minute if it keeps exiting. Every \
          checkpoint and deployment starts it too. Read its output with `quorate logs`. Then deploy \
          the Compose file with `restart: always`, or with a corrected image.";
+    "user-cookie-dropped":
+        "Under `users`, a cookie comes back to the program only if no server could read another \
+         one in it, which might be somebody else's session. So its value may have no quote inside, \
+         and no comma or space beside a `=`. Before edition 6, it may have no comma or space at \
+         all. Let the program percent-encode the value.";
     "program-kills-at-stop":
         "At a checkpoint or deployment, one of the program's processes has sent SIGKILL to another, \
          as a supervisor does after its own timeout. The victim may not have saved. Raise that \
@@ -425,8 +430,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "program-ended-by-timer":
         "Under the mechanism `timers`, the program has ended while one of its timers ran. That \
          timer is due again after each restore, and at the stop for a deployment. The program's \
-         output shows the fault. Name this version in `copy.keep_killed`, so that its files are \
-         kept as the timer leaves them, and deploy a version without the fault.";
+         output shows the fault. From edition 6 on, an image or a Compose file's service starts \
+         again instead, so deploy those with `--edition 6`. Otherwise name this version in \
+         `copy.keep_killed`, so that its files are kept as the timer leaves them, and deploy a \
+         version without the fault.";
     "timers-wait":
         "A restart fires all timers since the last checkpoint or deployment again. Once they have \
          taken five minutes, a replica no longer runs them while nobody visits, so a job at night \
@@ -722,7 +729,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          test tries again by itself, and follows the votes of more than f others. If only a dump \
          is held, plain checkpoints go on: remove the cause, or deploy another script.";
     "dump-script":
-        "`--dump` takes `postgres`, `mariadb`, or a file of at most 32 KiB whose first line names \
+        "`--dump` takes `postgres`, `mariadb`, or a file of at most 64 KiB whose first line names \
          its interpreter, as `#!/bin/sh` does. A member that lacks a version's script gets it from \
          that version's `quorate deploy`.";
     "dump-failed":

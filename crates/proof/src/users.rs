@@ -1,6 +1,6 @@
 //! What an organisation's proxy signs for one of its people, and the replicas pass to the program.
 //!
-//! Logs replay through these rules, so they belong to edition 5 and never change.
+//! Logs replay through these rules, so another one needs another edition.
 
 use crate::{as_sent::Tolerance, passing::CREDENTIALS};
 
@@ -59,17 +59,27 @@ pub fn check_further_header(name: &str, identifying: &str) -> Result<(), String>
 
 /// Returns what a browser sends back for a `Set-Cookie`, as `NAME=VALUE`.
 ///
-/// It is `None` if a server could read a further cookie in it, or across it and its neighbour.
+/// It is `None` if a server could read a further cookie in it, or across it and its neighbour. Some
+/// servers split at a comma or a space, but a further cookie needs a `=` too.
 #[must_use]
 pub fn cookie_of(set_cookie: &str) -> Option<String> {
     let (name, value) = set_cookie.split(';').next()?.split_once('=')?;
     let [name, value] = [name, value].map(|text| text.trim_matches([' ', '\t']));
     let unquoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let inner = unquoted.unwrap_or(value);
-    let is_plain =
-        |text: &str| text.bytes().all(|it| it.is_ascii_graphic() && !b",\"".contains(&it));
-    let is_whole = !name.is_empty() && is_plain(name) && is_plain(inner) && !inner.ends_with('\\');
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b",\"".contains(&byte);
+    let may_split = !inner.contains('=');
+    let is_whole = !name.is_empty()
+        && name.bytes().all(is_plain)
+        && inner.bytes().all(|byte| is_plain(byte) || may_split && b", ".contains(&byte))
+        && !inner.ends_with('\\');
     is_whole.then(|| format!("{name}={value}"))
+}
+
+/// Like [`cookie_of`], but `None` for every cookie with a comma or a space, as in edition 5.
+#[must_use]
+pub fn plain_cookie_of(set_cookie: &str) -> Option<String> {
+    cookie_of(set_cookie).filter(|cookie| !cookie.contains([',', ' ']))
 }
 
 /// Splits the value of `Cookie` into its pairs.
@@ -88,6 +98,8 @@ mod tests {
             (" sid = a=1 ", Some("sid=a=1")),
             ("sid=\"a\\054b\"", Some("sid=\"a\\054b\"")),
             ("sid=; Max-Age=0", Some("sid=")),
+            ("cart=1,2", Some("cart=1,2")),
+            ("city=New York; Path=/", Some("city=New York")),
             ("theme=a sid=1", None),
             ("theme=a,sid=1", None),
             ("theme=a\tsid=1", None),
@@ -108,7 +120,9 @@ mod tests {
             let line: String = (0..6).map(|at| ALPHABET[number / 7_usize.pow(at) % 7]).collect();
             let Some(pair) = cookie_of(&line) else { continue };
             assert_eq!(Vec::from_iter(cookies_in(&format!("{pair}; b=1"))), [&pair, "b=1"]);
-            assert!(!pair.contains([' ', ',']) && pair.matches('"').count() % 2 == 0, "{line}");
+            assert!(pair.matches('"').count() % 2 == 0, "{line}");
+            assert!(!pair.split([' ', ',']).skip(1).any(|piece| piece.contains('=')), "{line}");
+            assert_eq!(plain_cookie_of(&line).is_some(), !pair.contains([' ', ',']), "{line}");
         }
     }
 

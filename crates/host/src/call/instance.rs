@@ -19,7 +19,7 @@ use crate::{
     LaterEpochs, json,
     listener::{Listener, listeners_at},
     program::{
-        InstanceAddress, Pace, Program, Timeline, VersionRules,
+        InstanceAddress, Notice, Pace, Program, Timeline, VersionRules,
         people::{Head, Users},
     },
 };
@@ -292,7 +292,10 @@ impl ServiceInstance {
         users.finish(&sender, &mut response);
         // Nobody compares the headers of a response that is too long, so they may differ.
         if response.body.len() <= self.rules.body_max {
-            sender.note_cookies(call.index, &response, &mut locked(&self.version.cookies));
+            let VersionRules { behaviour, cookies, notices, .. } = &self.version;
+            let dropped =
+                sender.note_cookies((call.index, &response), *behaviour, &mut locked(cookies));
+            dropped.into_iter().for_each(|name| notices.post(Notice::CookieDropped(name)));
         }
         Ok(response)
     }

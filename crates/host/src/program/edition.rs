@@ -642,6 +642,12 @@ table! {
     /// file for writing. A signal, and a code that reports `SIGKILL` or a fault, always count.
     /// Before, every keeper's exit code counted.
     excuses_exit_codes: Images(6),
+
+    /// Whether a person's cookie with a comma or a space comes back.
+    ///
+    /// **A cookie under `users`.** Its value may have commas and spaces, unless it has a `=`.
+    /// Before, such a cookie was dropped.
+    returns_more_cookies: Edition(6),
 }
 
 impl Behaviour {

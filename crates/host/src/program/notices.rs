@@ -47,7 +47,12 @@ const LONG_POLL: &str = "a request timed out while the program waited for a time
     end, or raise `copy.call_timeout_ms`";
 
 const ENDED_BY_TIMER: &str = "the program has ended in one of its timers, which is due again after \
-    each restore; deploy a version without that fault, and name this one in `copy.keep_killed`";
+    each restore; with a Compose file or images, a quorum deploys the same with `--edition 6`, \
+    which keeps the data; otherwise deploy a version without that fault, and name this one in \
+    `copy.keep_killed`";
+
+const COOKIE_DROPPED: &str = "never comes back to the program, because a server could read another \
+    cookie in it; let the program percent-encode its value";
 
 /// The code of each warning about a call to another service.
 pub const OUTSIDE_CALL: &str = "program-outside-call";
@@ -100,6 +105,8 @@ pub enum Notice {
     MailTls,
     /// The program has ended while only its timers ran.
     EndedByTimer,
+    /// Under `users`, it has set a cookie with this name that does not come back.
+    CookieDropped(String),
 }
 
 impl fmt::Display for Notice {
@@ -127,6 +134,7 @@ impl fmt::Display for Notice {
             Self::MailTls => write!(f, "{MARK}mail tls"),
             Self::LongPoll => write!(f, "{MARK}long poll"),
             Self::EndedByTimer => write!(f, "{MARK}timer ended"),
+            Self::CookieDropped(name) => write!(f, "{MARK}cookie {}", serde_json::json!(name)),
         }
     }
 }
@@ -155,6 +163,7 @@ impl Notice {
             ("mail", "tls") => Some(Self::MailTls),
             ("long", "poll") => Some(Self::LongPoll),
             ("timer", "ended") => Some(Self::EndedByTimer),
+            ("cookie", name) => serde_json::from_str(name).ok().map(Self::CookieDropped),
             _ => None,
         }
     }
@@ -213,6 +222,11 @@ impl Notice {
             Self::MailTls => ("mail-tls", network::MAIL_TLS.to_owned()),
             Self::LongPoll => ("program-long-poll", LONG_POLL.to_owned()),
             Self::EndedByTimer => ("program-ended-by-timer", ENDED_BY_TIMER.to_owned()),
+            // A cookie's name may be a user's.
+            Self::CookieDropped(_) if audience != Audience::Operators => return None,
+            Self::CookieDropped(ref name) => {
+                ("user-cookie-dropped", format!("the cookie {name:?} {COOKIE_DROPPED}"))
+            }
             Self::OwnPort(_) | Self::LoopbackOpened(_) | Self::SealedOut => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })

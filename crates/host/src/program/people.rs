@@ -18,14 +18,16 @@ mod cookies;
 pub(crate) use cookies::CookieTable;
 
 use crate::{
-    program::{UserRules, rules::users::parse_key},
+    program::{UserRules, edition::Behaviour, rules::users::parse_key},
     route,
 };
 use quorate_proof::{
     PublicUrl,
     client_signature::signed_components,
     request_rules::SIGNER,
-    users::{NAME_RULE, SIGNED_USER, always_passes, cookie_of, cookies_in, is_name},
+    users::{
+        NAME_RULE, SIGNED_USER, always_passes, cookie_of, cookies_in, is_name, plain_cookie_of,
+    },
 };
 use quorate_replica::{outbox::OutboxRequest, reads::is_start_probe};
 use quorate_types::{Index, PublicKey, Request, Response};
@@ -182,21 +184,25 @@ impl Users {
 }
 
 impl Sender<'_> {
-    /// Notes the cookies in the response of an entry.
+    /// Notes the cookies in the response of an entry. Returns the names of those that will not come
+    /// back.
     pub(crate) fn note_cookies(
         &self,
-        entry: Index,
-        response: &Response,
+        (entry, response): (Index, &Response),
+        behaviour: Behaviour,
         cookies: &mut CookieTable,
-    ) {
-        let Self::Person(person) = self else { return };
-        if !counts_cookies(response) {
-            return;
-        }
+    ) -> Vec<String> {
+        let mut dropped = Vec::new();
+        let Self::Person(person) = self else { return dropped };
+        let read = if behaviour.returns_more_cookies { cookie_of } else { plain_cookie_of };
         let lines = response.fields.iter().filter(|(name, _value)| name == "set-cookie");
-        for cookie in lines.filter_map(|(_name, value)| cookie_of(value)) {
-            cookies.add(entry, person.organisation, &person.name, &cookie);
+        for (_name, line) in lines.filter(|_line| counts_cookies(response)) {
+            match read(line) {
+                Some(cookie) => cookies.add(entry, person.organisation, &person.name, &cookie),
+                None => dropped.extend(line.split_once('=').map(|(name, _rest)| name.to_owned())),
+            }
         }
+        dropped
     }
 }
 

@@ -265,8 +265,9 @@ impl Program {
         let rules = self.plan.rules();
         let secret = self.plan.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let cookies = own_state::read_cookies(&self.plan)?;
-        let version_rules = VersionRules::of(rules, secret.clone(), cookies)
+        let mut version_rules = VersionRules::of(rules, secret.clone(), cookies)
             .map_err(|reason| self.plan.start_error(&reason))?;
+        version_rules.notices = self.plan.notices.clone();
         self.wiring = Wiring::start(&self.plan, &parts).await?;
         self.mailbox = self.wiring.mail_file.take().map(|file| Mailbox::new(file, secret));
         let once = self.plan.inherits.as_ref().and_then(|inherits| inherits.once.clone());

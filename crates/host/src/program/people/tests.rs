@@ -51,7 +51,7 @@ impl Fixture {
         let sender = self.users.sender_of(request).unwrap();
         let mut response = Response::new(status).with_field(header.0, header.1);
         self.users.finish(&sender, &mut response);
-        sender.note_cookies(Index(1), &response, &mut self.cookies);
+        sender.note_cookies((Index(1), &response), Behaviour::NEWEST, &mut self.cookies);
         response.field(header.0).map(str::to_owned)
     }
 }

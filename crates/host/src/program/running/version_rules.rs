@@ -4,7 +4,7 @@ use crate::{
     BodyRules,
     agreed::ProgramSecret,
     program::{
-        Mechanism, Profile,
+        Mechanism, NoticeBoard, Profile,
         edition::Behaviour,
         people::{CookieTable, Users, counts_cookies},
     },
@@ -29,6 +29,7 @@ pub(crate) struct VersionRules {
     pub(crate) users: Option<Arc<Users>>,
     /// All clients of one start share it.
     pub(crate) cookies: Arc<Mutex<CookieTable>>,
+    pub(crate) notices: NoticeBoard,
     secret: Option<ProgramSecret>,
 }
 
@@ -46,6 +47,7 @@ impl VersionRules {
             has_ticks: rules.behaviour().makes_up_turns && rules.has(Mechanism::Timers),
             users: rules.users.clone().map(|rules| Users::new(rules).into()),
             cookies: Mutex::new(cookies).into(),
+            notices: NoticeBoard::default(),
             secret,
         })
     }
