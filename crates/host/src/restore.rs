@@ -43,6 +43,7 @@ use history::CallHistory;
 use kind::InstanceKind;
 use own_program::OwnProgram;
 use quorate_ledger::Disk;
+use quorate_replica::instance::Mismatch;
 use quorate_replica::{
     acceptance,
     answers::{SLOT_BYTES_FULL, slot_bytes_max},
@@ -58,7 +59,7 @@ use replay::Replay;
 use reset::ResetMethod;
 use review::ReplayReview;
 use snapshots::InstanceSnapshots;
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
@@ -103,6 +104,8 @@ pub(super) struct Restorer<D> {
     metrics: Arc<InstanceMetrics>,
     tracker: InstanceTracker,
     review: ReplayReview,
+    /// The replica's data folder.
+    data: PathBuf,
     fetch_wait: FetchWait,
     crashing: CrashingRequests,
     /// Whether the instance itself, and not a request, caused the last loss of its state.
@@ -119,6 +122,7 @@ impl<D: Disk> Restorer<D> {
         };
         let members =
             Electorate { first: Some(review.policy.clone()), later: review.epochs.clone() };
+        let data = review.data_dir.clone();
         let review = ReplayReview::new(review, plan.as_ref(), history.end(), Arc::clone(&metrics));
         let has_layer2 = layer2.is_some();
         let kind = match plan {
@@ -139,6 +143,7 @@ impl<D: Disk> Restorer<D> {
             history,
             metrics,
             review,
+            data,
             crashing: CrashingRequests::default(),
             failed_by_itself: false,
         };
@@ -291,7 +296,7 @@ impl<D: Disk> Restorer<D> {
             self.metrics.switch.on_agreed();
         }
         if let Some(mismatch) = self.tracker.on_agreed(slot, kept_up, &self.history) {
-            self.mark_lost(&mismatch.into());
+            self.on_mismatch(mismatch);
         }
     }
 
@@ -303,8 +308,15 @@ impl<D: Disk> Restorer<D> {
     /// Compares the instance's last answers with the log, once.
     pub(super) fn check_served(&mut self) {
         if let Some(mismatch) = self.tracker.check_served(&self.history) {
-            self.mark_lost(&mismatch.into());
+            self.on_mismatch(mismatch);
         }
+    }
+
+    fn on_mismatch(&mut self, mismatch: Mismatch) {
+        if let Some(difference) = self.tracker.take_difference() {
+            self.metrics.outvoted.record(&self.data, &difference);
+        }
+        self.mark_lost(&mismatch.into());
     }
 
     /// Returns whether the instance may execute the next slot only with partners.

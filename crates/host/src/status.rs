@@ -8,6 +8,7 @@ pub(super) mod first_instance;
 pub(super) mod full_disk;
 mod full_slots;
 pub(super) mod metrics;
+pub(crate) mod outvoted;
 pub(super) mod pacing;
 mod progress;
 pub(super) mod state_loss;

@@ -11,6 +11,7 @@
 //! again. So each report comes from the state that the log implies. Nothing runs ahead across a
 //! deployment, a checkpoint, a snapshot or an epoch's end, or with layer 2.
 
+use crate::difference::Difference;
 use crate::{ExecutionRules, answers::is_unanswered, differing_answer, was_called};
 use quorate_types::{
     Call, Exchange, Index, Request, Response, Slot,
@@ -151,6 +152,7 @@ pub struct InstanceTracker {
     /// Whether the instance was lost, and the service has not been seen to answer since.
     is_returning: bool,
     wasted_restore: Option<Duration>,
+    difference: Option<Box<Difference>>,
 }
 
 impl InstanceTracker {
@@ -167,6 +169,7 @@ impl InstanceTracker {
             held: None,
             is_returning: false,
             wasted_restore: None,
+            difference: None,
         }
     }
 
@@ -482,6 +485,11 @@ impl InstanceTracker {
         self.check_slot(log)
     }
 
+    /// Returns how the instance's answer has differed at the last [`Mismatch::Differs`], once.
+    pub fn take_difference(&mut self) -> Option<Box<Difference>> {
+        self.difference.take()
+    }
+
     fn check_slot(&mut self, log: &impl CallLog) -> Option<Mismatch> {
         let ServedSlot { answers, calls, .. } = self.served.take()?;
         let mismatch = match answers.len() < calls {
@@ -497,10 +505,11 @@ impl InstanceTracker {
         Some(mismatch)
     }
 
-    fn compare(&self, index: Index, answer: Response, log: &impl CallLog) -> Option<Mismatch> {
+    fn compare(&mut self, index: Index, answer: Response, log: &impl CallLog) -> Option<Mismatch> {
         let Some(logged) = log.exchange(index) else { return Some(Mismatch::Differs) };
-        differing_answer(log.rules(), answer, &logged)?;
+        let answer = differing_answer(log.rules(), answer, &logged)?;
         if was_called(log.rules().version, &logged) {
+            self.difference = Some(Difference::between(index, &logged, &answer).into());
             return Some(Mismatch::Differs);
         }
         (!self.changes_nothing(&logged.request)).then_some(Mismatch::ExecutedAlone)

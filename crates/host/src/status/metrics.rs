@@ -6,6 +6,7 @@ use super::{
     findings::ReplayFindings,
     first_instance::FirstInstance,
     full_slots::WithheldEntries,
+    outvoted::Outvoted,
     progress::ReplayProgress,
     state_loss::{REPLAY_DIFFERS, StateLoss},
     timer_status::TimerStatus,
@@ -92,6 +93,8 @@ pub struct InstanceMetrics {
     pub dumps: DumpStatus,
     /// Whether its timers need a tick.
     pub timers: TimerStatus,
+    /// How it has last differed from the agreed answers.
+    pub outvoted: Outvoted,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.

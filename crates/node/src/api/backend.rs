@@ -433,6 +433,7 @@ impl Node {
                 instance.checkpoints.compared().newest.map(|state| state.next.0);
             rules.shares_versions = self.config.file().instance.share_versions.is_some();
             rules.warnings.extend(instance.replay_warning());
+            rules.warnings.extend(instance.outvoted.warning());
             rules.warnings.extend(instance.timers.warning(rules.checkpoint_entries));
             let has_mail = version.and_then(|it| store.rules_of(&it)?.mail).is_some();
             rules.warnings.extend(self.mail.warnings(has_mail && self.config.relay().is_none()));

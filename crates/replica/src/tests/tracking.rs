@@ -156,6 +156,8 @@ fn held_answers_are_compared_with_the_log_if_their_slot_was_fetched() {
         tracker.on_agreed(Slot(1), true, &log);
         assert!(tracker.is_served_slot_logged(&log));
         assert_eq!(tracker.check_served(&log), mismatch);
+        let summary = tracker.take_difference().map(|difference| difference.summary);
+        assert_eq!(summary.is_some_and(|it| it.contains("status 500")), mismatch.is_some());
         assert_eq!(tracker.is_settled(&log), mismatch.is_none());
     }
 }

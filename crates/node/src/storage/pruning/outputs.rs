@@ -12,8 +12,11 @@ use std::{
     time::Duration,
 };
 
-/// The folders of a replica's instances, in its data folder.
-const HOMES: [&str; 2] = ["program", "read-program"];
+/// The folders of a replica's instances in its data folder, and that itself.
+const HOMES: [&str; 3] = ["program", "read-program", ""];
+
+/// How the files' names begin. The last two quote responses that have differed.
+const PREFIXES: [&str; 3] = ["output", "differences", "outvoted"];
 
 /// This file, beside the output, holds the time at which that was last emptied.
 const MARK: &str = "emptied-at";
@@ -34,7 +37,9 @@ pub(super) fn expire(data: &Path, deadline: Duration, now: UnixMillis) -> io::Re
 fn empty_outputs(home: &Path) -> io::Result<()> {
     for entry in fs::read_dir(home)? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with("output") && entry.file_type()?.is_file()
+        let name = entry.file_name();
+        if PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
+            && entry.file_type()?.is_file()
         {
             // The file stays, because a running program's output is still appended to it.
             let file = File::options().write(true).open(entry.path())?;
@@ -52,8 +57,12 @@ mod tests {
     #[test]
     fn output_lasts_half_of_the_deadline_and_not_at_all_if_its_age_is_unknown() {
         let data = tempfile::tempdir().unwrap();
-        let outputs =
-            ["program/output.log", "program/output-db.log.before", "read-program/output.log"];
+        let outputs = [
+            "program/output.log",
+            "program/output-db.log.before",
+            "read-program/output.log",
+            "outvoted.txt",
+        ];
         let outputs = outputs.map(|name| data.path().join(name));
         let other = data.path().join("program/opened");
         let count_kept_at = |now_ms: u64| {
@@ -65,6 +74,6 @@ mod tests {
             assert!(!fs::read(&other).unwrap().is_empty());
             outputs.iter().filter(|path| !fs::read(path).unwrap().is_empty()).count()
         };
-        assert_eq!([5_000, 5_999, 6_000, 6_001, 10].map(count_kept_at), [0, 3, 0, 3, 0]);
+        assert_eq!([5_000, 5_999, 6_000, 6_001, 10].map(count_kept_at), [0, 4, 0, 4, 0]);
     }
 }
