@@ -648,6 +648,13 @@ table! {
     /// **A cookie under `users`.** Its value may have commas and spaces, unless it has a `=`.
     /// Before, such a cookie was dropped.
     returns_more_cookies: Edition(6),
+
+    /// Whether a timer fires after its deadline, and never at it.
+    ///
+    /// **A deadline, with `timers`:** It is rounded up from 1 ns later. A sleep that takes no time
+    /// still takes none, and an interval keeps its rhythm. Before, a wait could end exactly at its
+    /// deadline, and Ruby's `sleep` then spun.
+    fires_late: Edition(6),
 }
 
 impl Behaviour {

@@ -243,7 +243,7 @@ impl Tracer {
             behaviour: program.behaviour,
             is_running: false,
             clock: Clock::new(program.behaviour, files.clock),
-            timers: files.timers.map(Timers::new),
+            timers: files.timers.map(|file| Timers::new(file, program.behaviour)),
             streams: Streams::default(),
             devices: Devices::new(&program),
             processes: Processes::new(init, &program),

@@ -91,18 +91,27 @@ fn with_timeout(ms: u64) -> CallRules {
 }
 
 pub(crate) fn each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_clock_file() {
-    let expected = "wall 0 456505, nanosleep 3 0, absolute 4 0, past 0 0, short 0 0, futex 5 1, \
-        poll 2 0, select 6 0, epoll 8 0, socket 9 1, timerfd 3 1, turns 7 3, gettime 0 1, \
-        interrupted 4 6, continued 10 0, alarm 0 9, sigtimedwait 10 1, timer 11 0, spin 2 0";
+    let at_deadlines = "wall 0 456505, nanosleep 3 0, absolute 4 0, past 0 0, short 0 0, \
+        futex 5 1, poll 2 0, select 6 0, epoll 8 0, socket 9 1, timerfd 3 1, turns 7 3, \
+        gettime 0 1, interrupted 4 6, continued 10 0, alarm 0 9, sigtimedwait 10 1, timer 11 0, \
+        spin 2 0";
+    let after_deadlines = "wall 0 456505, nanosleep 4 0, absolute 4 0, past 0 0, short 0 0, \
+        futex 6 1, poll 3 0, select 7 0, epoll 9 0, socket 10 1, timerfd 4 1, turns 8 4, \
+        gettime 0 1, interrupted 5 5, continued 11 0, alarm 0 9, sigtimedwait 11 1, timer 12 0, \
+        spin 2 0";
     // A spin on the monotonic clock takes a million reads, and without the file each is a stop.
-    for (further, line) in [
-        (Mechanism::Namespaces, "exec timed/kinds monotonic {port}"),
-        (Mechanism::FixedAddresses, "exec timed/kinds {port}"),
+    for (edition, further, line, expected) in [
+        (5, Mechanism::Namespaces, "exec timed/kinds monotonic {port}", at_deadlines),
+        (5, Mechanism::FixedAddresses, "exec timed/kinds {port}", at_deadlines),
+        (6, Mechanism::Namespaces, "exec timed/kinds monotonic {port}", after_deadlines),
+        (6, Mechanism::FixedAddresses, "exec timed/kinds {port}", after_deadlines),
     ] {
         let site = site();
         fs::create_dir(site.path("shop/timed")).unwrap();
         compile(&site, "timed/kinds");
-        let Some(plan) = plan(&site, line, &[further]) else { continue };
+        let Some(rules) = rules(&[further]) else { continue };
+        let command = Profile { edition, ..rules }.join(line).into();
+        let plan = ProgramPlan { command, ..site.plan() };
         let answer = block_on(async {
             let mut instance = Instance::start(plan, call_rules()).await;
             instance.get(HOUR_MS, "/").await.unwrap()
@@ -226,7 +235,7 @@ pub(crate) fn a_job_sees_its_own_deadline_and_a_stop_runs_the_timers_that_save()
         let mut instance = Instance::start(plan, call_rules()).await;
         instance.get(1_000, "/later").await.unwrap();
         let answer = instance.get(HOUR_MS, "/save/4").await.unwrap();
-        assert!(answer.starts_with(&format!("1 {} ", GENESIS.0 + 1_030)), "{answer}");
+        assert!(answer.starts_with(&format!("1 {} ", GENESIS.0 + 1_031)), "{answer}");
         instance.checkpoint(HOUR_MS).await.unwrap();
         assert_eq!(instance.get(HOUR_MS, "/saved").await.unwrap(), "/save/4");
         let stopped = instance.get(HOUR_MS, "/stopped").await.unwrap();

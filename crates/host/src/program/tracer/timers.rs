@@ -26,6 +26,7 @@ use super::{
     },
     family::Family,
 };
+use crate::program::edition::Behaviour;
 use crate::program::timer_file::{OpenedTimerFile, TimerOrder, nanoseconds};
 use deadlines::Rounding;
 use pipes::Pipes;
@@ -98,13 +99,13 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    pub(super) fn new(file: OpenedTimerFile) -> Self {
+    pub(super) fn new(file: OpenedTimerFile, behaviour: Behaviour) -> Self {
         Self {
             file,
             clock: LoggedClock::default(),
             ages: BTreeMap::new(),
             thread_count: 0,
-            rounding: Rounding::default(),
+            rounding: Rounding::new(behaviour.fires_late),
             waits: Waits::default(),
             sockets: Sockets::default(),
             settings: Settings::default(),
@@ -222,7 +223,7 @@ impl Timers {
         match choose(self.pending(), order, now)?.source {
             Source::Wait(thread) => self.waits.fire(thread),
             Source::Timer(_place, timer) => {
-                let turns = self.settings.expire(timer, now)?;
+                let turns = self.settings.expire(timer, now, self.rounding.lateness)?;
                 let fired = match timer {
                     Timer::Pipe { inode } => self.pipes.fire(inode, turns),
                     _ => alarms::fire(timer, turns),

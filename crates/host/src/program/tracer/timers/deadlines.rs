@@ -39,9 +39,16 @@ impl Series {
 pub(super) struct Rounding {
     series: BTreeMap<Thread, Series>,
     of_all: Series,
+    /// How long after its time a timer fires at the earliest.
+    pub(super) lateness: Duration,
 }
 
 impl Rounding {
+    /// On Linux, a wait ends after its deadline and never at it. Some programs rely on that.
+    pub(super) fn new(fires_late: bool) -> Self {
+        Self { lateness: Duration::from_nanos(fires_late.into()), ..Self::default() }
+    }
+
     pub(super) fn round(
         &mut self,
         thread: Thread,
@@ -50,7 +57,7 @@ impl Rounding {
         may_be_instant: bool,
     ) -> Duration {
         let now = time.logged.now;
-        let rounded = round_up(exact.max(now + Duration::from_nanos(1)));
+        let rounded = round_up((exact + self.lateness).max(now + Duration::from_nanos(1)));
         if !may_be_instant || exact >= time.own + STEP {
             return rounded;
         }
@@ -122,6 +129,13 @@ mod tests {
         assert_eq!(round(rounding, 7_505, 20), 8_505);
         assert_eq!(round(rounding, 8_505, 20), 9_505);
         assert_eq!(round(rounding, 20_505, 20), 20_505);
+    }
+
+    #[test]
+    fn a_late_timer_never_fires_at_its_deadline_unless_it_is_instant() {
+        let rounding = &mut Rounding::new(true);
+        let ends = [1_000, 1_001, 20].map(|length_us| round(rounding, 7_505, length_us));
+        assert_eq!(ends, [9_505, 9_505, 7_505]);
     }
 
     #[test]

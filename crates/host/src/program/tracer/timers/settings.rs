@@ -99,8 +99,15 @@ impl Settings {
         Some(Action::Return(0))
     }
 
-    /// Ends a timer's turn, and all that it has missed. Returns their number.
-    pub(super) fn expire(&mut self, timer: Timer, now: Duration) -> Option<u64> {
+    /// Ends a timer's turn, and all that it has missed. Returns their number. A turn is due
+    /// `lateness` after its time.
+    pub(super) fn expire(
+        &mut self,
+        timer: Timer,
+        now: Duration,
+        lateness: Duration,
+    ) -> Option<u64> {
+        let now = now.saturating_sub(lateness);
         let setting = self.all.get_mut(&timer)?;
         if setting.interval.is_zero() {
             self.all.remove(&timer);
@@ -110,7 +117,7 @@ impl Settings {
         let into_turn =
             Duration::from_nanos((late.as_nanos() % setting.interval.as_nanos()) as u64);
         setting.exact = setting.exact.max(now) - into_turn + setting.interval;
-        setting.deadline = round_up(setting.exact);
+        setting.deadline = round_up(setting.exact + lateness);
         Some((late.as_nanos() / setting.interval.as_nanos()) as u64 + 1)
     }
 }
@@ -126,12 +133,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_timer_that_fires_late_neither_drifts_nor_misses_a_turn() {
+        let timer = Timer::Alarm { process: 1 };
+        let [interval, lateness] = [1_000_000, 1].map(Duration::from_nanos);
+        let exact = round_up(Duration::from_secs(100));
+        let setting = Setting { exact, deadline: exact + interval, interval, age: 0, place: 0 };
+        let mut settings = Settings { all: [(timer, setting)].into(), count: 0 };
+        for turn in 1..100 {
+            let deadline = settings.all[&timer].deadline;
+            assert_eq!(deadline, exact + interval * turn);
+            assert_eq!(settings.expire(timer, deadline, lateness), Some(1));
+        }
+    }
+
+    #[test]
     fn a_repeating_timer_fires_once_for_its_missed_turns_and_keeps_its_rhythm() {
         let timer = Timer::Alarm { process: 1 };
         let [exact, interval, now] = [100, 30, 200].map(Duration::from_secs);
         let setting = Setting { exact, deadline: round_up(exact), interval, age: 0, place: 0 };
         let mut settings = Settings { all: [(timer, setting)].into(), count: 0 };
-        assert_eq!(settings.expire(timer, now), Some(4));
+        assert_eq!(settings.expire(timer, now, Duration::ZERO), Some(4));
         assert_eq!(settings.rest(timer, now), [Duration::from_secs(20), interval]);
     }
 }
