@@ -49,6 +49,7 @@ pub(super) struct ClockFile {
     /// Whether the time of written files follows the header.
     has_file_time: bool,
     is_steady: bool,
+    has_odd_period: bool,
     /// With the mechanism `timers`, the wall clock's time at which the monotonic clocks began.
     boot_ns: Option<u64>,
 }
@@ -68,6 +69,7 @@ impl ClockFile {
             lease_end: Duration::ZERO,
             has_file_time: behaviour.has_library,
             is_steady: behaviour.has_steady_clock,
+            has_odd_period: behaviour.has_odd_period,
             boot_ns: None,
         })
     }
@@ -105,8 +107,12 @@ impl ClockFile {
     /// Writes the header. The message must have been sent, or a row could be ahead of the tracer.
     pub(super) fn publish(&self) -> io::Result<()> {
         // The rules never change, but what a program writes over them must not outlast a request.
-        let rules =
-            [self.is_steady.into(), self.boot_ns.is_some().into(), self.boot_ns.unwrap_or(0)];
+        let rules = [
+            self.is_steady.into(),
+            self.boot_ns.is_some().into(),
+            self.boot_ns.unwrap_or(0),
+            self.has_odd_period.into(),
+        ];
         self.file.write_all_at(rules.map(u64::to_ne_bytes).as_flattened(), RULES_AT)?;
         let words =
             [self.current.number, nanoseconds(self.current.time), nanoseconds(self.lease_end)];

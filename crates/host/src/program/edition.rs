@@ -655,6 +655,13 @@ table! {
     /// still takes none, and an interval keeps its rhythm. Before, a wait could end exactly at its
     /// deadline, and Ruby's `sleep` then spun.
     fires_late: Edition(6),
+
+    /// Whether a thread's clock gains after an odd number of reads.
+    ///
+    /// **A thread that keeps reading its clock, with `trace`:** It gains at the 545th read, and under
+    /// `timers` at the 16,385th. Before, it gained one read earlier, and so never within the pairs
+    /// in which MariaDB reads.
+    has_odd_period: Edition(6),
 }
 
 impl Behaviour {

@@ -80,6 +80,8 @@ pub(super) struct Clock {
 struct RequestClock {
     start: RequestStart,
     is_steady: bool,
+    /// For a steady clock, the reads after which a thread gains.
+    period: u64,
     began: Instant,
     lease: Duration,
     threads: BTreeMap<Thread, ThreadClock>,
@@ -133,13 +135,11 @@ impl Clock {
     }
 
     pub(super) fn begin(&mut self, time: UnixMillis) {
-        self.request =
-            Some(RequestClock::new(self.starts.begin(time), self.behaviour.has_steady_clock));
+        self.request = Some(RequestClock::new(self.starts.begin(time), self.behaviour));
     }
 
     pub(super) fn begin_reads(&mut self, time: UnixMillis) {
-        self.request =
-            Some(RequestClock::new(self.starts.begin_reads(time), self.behaviour.has_steady_clock));
+        self.request = Some(RequestClock::new(self.starts.begin_reads(time), self.behaviour));
     }
 
     pub(super) fn forget(&mut self, thread: Thread) {
@@ -255,10 +255,11 @@ impl Clock {
 }
 
 impl RequestClock {
-    fn new(start: RequestStart, is_steady: bool) -> Self {
+    fn new(start: RequestStart, behaviour: Behaviour) -> Self {
         Self {
             start,
-            is_steady,
+            is_steady: behaviour.has_steady_clock,
+            period: CALLS_PER_MICROSECOND + FOLLOWED_READS + u64::from(behaviour.has_odd_period),
             began: Instant::now(),
             lease: LEASE,
             threads: BTreeMap::new(),
@@ -281,7 +282,7 @@ impl RequestClock {
     fn read(&mut self, thread: Thread) -> Duration {
         let own = self.threads.entry(thread).or_default();
         own.calls = own.calls.saturating_add(1);
-        if self.is_steady && own.calls >= CALLS_PER_MICROSECOND + FOLLOWED_READS {
+        if self.is_steady && own.calls >= self.period {
             *own = ThreadClock { calls: 0, slept: own.slept + Duration::from_micros(1) };
         }
         self.now(thread)
@@ -425,7 +426,10 @@ mod tests {
         let thread = Thread(nix::unistd::Pid::from_raw(1));
         let length = Duration::from_millis(50);
         for edition in [1, 2] {
-            let mut clock = RequestClock::new(RequestStarts::default().begin(UnixMillis(7)), false);
+            let mut clock = RequestClock::new(
+                RequestStarts::default().begin(UnixMillis(7)),
+                Behaviour::default(),
+            );
             for (waited, moved) in [(Duration::ZERO, 0), (STUCK_AFTER, 1), (length, 2)] {
                 clock.wait(thread, length, Behaviour::of_edition(edition));
                 clock.short_waits.values_mut().for_each(|wait| wait.since -= waited);

@@ -102,7 +102,7 @@ impl Timers {
     pub(super) fn new(file: OpenedTimerFile, behaviour: Behaviour) -> Self {
         Self {
             file,
-            clock: LoggedClock::default(),
+            clock: LoggedClock::new(behaviour.has_odd_period),
             ages: BTreeMap::new(),
             thread_count: 0,
             rounding: Rounding::new(behaviour.fires_late),

@@ -60,10 +60,10 @@ struct Reader {
 
 impl Reader {
     /// Counts a read of `clock` at the replica's time `now`.
-    fn count(&mut self, clock: i32, now: Duration) {
+    fn count(&mut self, clock: i32, now: Duration, has_odd_period: bool) {
         let is_cheap = MONOTONIC_CLOCKS.contains(&clock) && self.reached <= now;
         self.points = self.points.saturating_add(if is_cheap { 1 } else { POINTS_PER_READ });
-        if self.points >= POINTS_PER_GAIN {
+        if self.points >= POINTS_PER_GAIN + u64::from(has_odd_period) {
             self.points = 0;
             self.reached = self.reached.max(now) + GAIN;
         }
@@ -73,9 +73,14 @@ impl Reader {
 #[derive(Default)]
 pub(in crate::program::tracer) struct LoggedClock {
     readers: BTreeMap<Thread, Reader>,
+    has_odd_period: bool,
 }
 
 impl LoggedClock {
+    pub(in crate::program::tracer) fn new(has_odd_period: bool) -> Self {
+        Self { has_odd_period, ..Self::default() }
+    }
+
     pub(in crate::program::tracer) fn time_of(
         &self,
         thread: Thread,
@@ -106,7 +111,7 @@ impl LoggedClock {
             rows.claim(call);
             reader.points = rows.load(call.thread, number).map_or(reader.points, |row| row.calls);
         }
-        reader.count(clock, logged.now);
+        reader.count(clock, logged.now, self.has_odd_period);
         if let Some(rows) = rows {
             let row = ThreadClock { calls: reader.points, slept: reader.reached };
             rows.store(call.thread, number, &row);
@@ -139,12 +144,25 @@ mod tests {
     }
 
     #[test]
+    fn a_gain_falls_within_a_pair_of_reads_wherever_the_pairs_begin() {
+        for skipped in [0, 1] {
+            let mut reader = Reader::default();
+            let mut read = || {
+                reader.count(libc::CLOCK_REALTIME, Duration::ZERO, true);
+                reader.reached
+            };
+            (0..skipped).for_each(|_read| _ = read());
+            assert!((0..20_000).any(|_pair| read() != read()));
+        }
+    }
+
+    #[test]
     fn reads_of_the_monotonic_clock_gain_late_and_then_as_fast_as_others() {
         let now = Duration::from_millis(7);
         let mut reader = Reader::default();
         let mut time_after = |reads: u64| {
             for _read in 0..reads {
-                reader.count(libc::CLOCK_MONOTONIC, now);
+                reader.count(libc::CLOCK_MONOTONIC, now, false);
             }
             reader.reached.max(now).as_millis()
         };
