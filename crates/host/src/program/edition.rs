@@ -662,6 +662,12 @@ table! {
     /// `timers` at the 16,385th. Before, it gained one read earlier, and so never within the pairs
     /// in which MariaDB reads.
     has_odd_period: Edition(6),
+
+    /// Whether its root seems to have Docker's capabilities.
+    ///
+    /// **`capget`:** While the caller has root's rights, the effective and the permitted set are
+    /// `0xa80425fb`, and the inheritable one is empty. That grants nothing. Before, they were real.
+    shows_capabilities: Images(6),
 }
 
 impl Behaviour {

@@ -11,11 +11,15 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 pub(crate) fn an_image_has_its_users_and_owners_and_only_one_capability() {
-    let Some(mut image) = TestImage::new("exec users", &["users"]) else { return };
-    image.shell("mkdir root/data/of-root; : >root/etc/key");
-    image.owners = &[("data", "70:71"), ("etc/key", "0:72")];
-    let output = image.run();
-    assert!(output.ends_with("output:\n(ended with exit status: 0)"), "{output}");
+    for (edition, shown) in [(5, "SHOWN=2"), (6, "SHOWN=a80425fb")] {
+        let Some(mut image) = TestImage::new("exec users", &["users"]) else { return };
+        image.shell("mkdir root/data/of-root; : >root/etc/key");
+        image.owners = &[("data", "70:71"), ("etc/key", "0:72")];
+        image.config["Env"] = [shown].as_slice().into();
+        image.rules.edition = edition;
+        let output = image.run();
+        assert!(output.ends_with("output:\n(ended with exit status: 0)"), "{output}");
+    }
 }
 
 pub(crate) fn an_image_decides_on_its_surroundings_from_edition_4_on() {

@@ -4,6 +4,7 @@ use super::{
     TracedProgram,
     clock::{WALL_CLOCKS, logged::MONOTONIC_CLOCKS},
     devices::{self, RANDOM, UUID},
+    keepers::SAVING_CALLS,
     kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
     privileges::{ATTRIBUTE_CALLS, TOUCHING_CALLS},
@@ -114,6 +115,12 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     }
     if behaviour.has_users {
         add_users(&mut rules)?;
+    }
+    if behaviour.excuses_exit_codes {
+        rules.extend(SAVING_CALLS.map(|(call, ..)| (call, Vec::new())));
+    }
+    if behaviour.shows_capabilities {
+        rules.insert(libc::SYS_capget, Vec::new());
     }
     if program.timers.is_some() {
         add_timers(&mut rules)?;

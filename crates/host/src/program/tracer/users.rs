@@ -110,6 +110,10 @@ impl Users {
                 credentials.keeps_rights = keeps != 0 && credentials.is_privileged();
                 return None;
             }
+            // The filter stops for it only if the edition has this answer.
+            (libc::SYS_capget, _) if self.of(thread, family).is_privileged() => {
+                return show_capabilities(call);
+            }
             (libc::SYS_connect | libc::SYS_listen | libc::SYS_socketpair, _) => {
                 return self.note_peer(thread, family).and(None);
             }
@@ -158,6 +162,20 @@ impl Users {
             self.peers.get(&process).copied().unwrap_or(self.first.effective());
         write_ids(thread, address, &[process, user, group]).ok()
     }
+}
+
+/// Answers `capget` with Docker's default set. The kernel answers a call that asks for a version.
+fn show_capabilities(call: &SystemCall) -> Option<Action> {
+    const OF_DOCKER: u32 = 0xa804_25fb;
+    const VERSIONS: [u32; 2] = [0x2007_1026, 0x2008_0522];
+    let [header, data, ..] = call.arguments;
+    let version = *read_ids(call.thread, header, 1).ok()?.first()?;
+    if data == 0 || !VERSIONS.contains(&version) {
+        return None;
+    }
+    // These are the effective, the permitted and the inheritable ones, first their low halves.
+    write_ids(call.thread, data, &[OF_DOCKER, OF_DOCKER, 0, 0, 0, 0]).ok()?;
+    Some(Action::Return(0))
 }
 
 fn read_ids(thread: Thread, address: u64, count: usize) -> Result<Vec<u32>, Errno> {
