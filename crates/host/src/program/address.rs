@@ -2,7 +2,7 @@
 
 use super::{
     sandbox::network::Inside,
-    subnet::{BRIDGE_PEER, BRIDGE_PEER_V6, Position},
+    subnet::{Peer, Position},
 };
 use quorate_client::Endpoint;
 use std::{
@@ -28,7 +28,8 @@ enum Way {
         /// the moment at which the replica has first found it.
         hosts: Arc<[IpAddr]>,
         port: u16,
-        is_bridged: bool,
+        /// Without one, a connection comes from the address that it goes to.
+        peer: Option<Peer>,
     },
 }
 
@@ -43,22 +44,21 @@ impl InstanceAddress {
         network: &Arc<Inside>,
         hosts: &[IpAddr],
         port: u16,
-        is_bridged: bool,
+        peer: Option<Peer>,
     ) -> Self {
         let network = Arc::downgrade(network);
-        Self(Way::Private { network, hosts: hosts.into(), port, is_bridged })
+        Self(Way::Private { network, hosts: hosts.into(), port, peer })
     }
 
     /// Opens a connection to the instance.
     pub async fn connect(&self) -> io::Result<TcpStream> {
         match &self.0 {
             Way::Machine(endpoint) => TcpStream::connect(endpoint.address()).await,
-            Way::Private { network, hosts, port, is_bridged } => {
+            Way::Private { network, hosts, port, peer } => {
                 let network = network.upgrade().ok_or(ErrorKind::ConnectionRefused)?;
                 for host in hosts.iter() {
-                    let peer =
-                        if host.is_ipv4() { BRIDGE_PEER.into() } else { BRIDGE_PEER_V6.into() };
-                    match network.connect(is_bridged.then_some(peer), (*host, *port).into()).await {
+                    let from = peer.map(|peer| peer.towards(*host));
+                    match network.connect(from, (*host, *port).into()).await {
                         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
                         result => return result,
                     }

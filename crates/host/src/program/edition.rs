@@ -668,6 +668,11 @@ table! {
     /// **`capget`:** While the caller has root's rights, the effective and the permitted set are
     /// `0xa80425fb`, and the inheritable one is empty. That grants nothing. Before, they were real.
     shows_capabilities: Images(6),
+
+    /// Whether its requests come from an address that is not private.
+    ///
+    /// `subnet.rs` defines that network.
+    has_distant_peer: Images(6),
 }
 
 impl Behaviour {

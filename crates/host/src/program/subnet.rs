@@ -49,6 +49,9 @@
 //!   `127.0.0.1,172.17.0.1,::ffff:172.17.0.1,fd00:ac11::1`, unless the image or `--env-file` sets
 //!   it.
 //!
+//! From edition 6 on, an image has 192.88.99.1 and `2620:4f:8000:ffff::1` in place of 172.17.0.1
+//! and `fd00:ac11::1`.
+//!
 //! These are not fixed, and can differ between machines:
 //!
 //! - the ports that the kernel chooses, for clients and for UDP, and all other settings under
@@ -57,15 +60,43 @@
 //!   namespace. They are down, but netlink and `/proc/net` list them;
 //! - the holder's own sockets, which `/proc/net` lists and counts.
 
+use super::edition::Behaviour;
 use serde::{Deserialize, Serialize};
 use std::{
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     ops::RangeInclusive,
 };
 
-/// The addresses from which an image gets its requests. The first is that of Docker's bridge.
-pub(crate) const BRIDGE_PEER: Ipv4Addr = Ipv4Addr::new(172, 17, 0, 1);
-pub(crate) const BRIDGE_PEER_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xac11, 0, 0, 0, 0, 0, 1);
+/// The addresses from which an image gets its requests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer {
+    pub(crate) v4: Ipv4Addr,
+    pub(crate) v6: Ipv6Addr,
+}
+
+impl Peer {
+    /// The first is that of Docker's bridge.
+    const BRIDGE: Self = Self {
+        v4: Ipv4Addr::new(172, 17, 0, 1),
+        v6: Ipv6Addr::new(0xfd00, 0xac11, 0, 0, 0, 0, 0, 1),
+    };
+
+    /// They lie in blocks for anycast that no visitor has, and that no list of private networks
+    /// does.
+    const DISTANT: Self = Self {
+        v4: Ipv4Addr::new(192, 88, 99, 1),
+        v6: Ipv6Addr::new(0x2620, 0x4f, 0x8000, 0xffff, 0, 0, 0, 1),
+    };
+
+    pub(crate) fn of(behaviour: Behaviour) -> Self {
+        if behaviour.has_distant_peer { Self::DISTANT } else { Self::BRIDGE }
+    }
+
+    /// Returns the one that can connect to this address.
+    pub(crate) fn towards(self, host: IpAddr) -> IpAddr {
+        if host.is_ipv4() { self.v4.into() } else { self.v6.into() }
+    }
+}
 
 /// Where each image finds the name server, as under Docker.
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -113,6 +144,7 @@ pub(crate) struct Subnet {
     /// Further names, none of which is another image's.
     pub(crate) aliases: Vec<(String, Position)>,
     pub(crate) mail: Option<MailServer>,
+    pub(crate) behaviour: Behaviour,
 }
 
 /// The mail server for which a program is configured. The holder answers there, in each image.
@@ -209,7 +241,7 @@ mod tests {
         for program in [None, Some("web".to_owned())] {
             let further = vec!["db".into(), "cache".into()];
             let aliases = vec![("store".into(), Position(1))];
-            let subnet = Subnet { program, further, aliases, mail: None };
+            let subnet = Subnet { program, further, aliases, ..Subnet::default() };
             assert_eq!(subnet.find("Store"), subnet.find("db"));
             assert_eq!(subnet.find("Cache").unwrap().address().to_string(), "172.18.0.4");
             assert_eq!(subnet.find("web").is_some(), subnet.program.is_some());

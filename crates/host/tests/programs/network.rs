@@ -155,8 +155,8 @@ pub(crate) fn images_share_a_port_find_each_other_by_name_and_see_no_local_clien
         block_on(async {
             let address = program.restart().await.unwrap();
             for (line, expected) in [
-                ("who", "web sees 172.17.0.1 39999"),
-                ("who", "web sees 172.17.0.1 39999"),
+                ("who", "web sees 192.88.99.1 39999"),
+                ("who", "web sees 192.88.99.1 39999"),
                 ("call DB 80", "db sees 172.18.0.2 39999"),
                 ("call db 80", "db sees 172.18.0.2 39999"),
                 ("call cache 6379", "cache sees 172.18.0.2 39999"),
@@ -172,7 +172,7 @@ pub(crate) fn images_share_a_port_find_each_other_by_name_and_see_no_local_clien
         });
     }
     // A server that a container's clients could not reach still serves, and is no more exposed.
-    for (host, peer) in [("127.0.0.1", "172.17.0.1"), ("::1", "fd00:ac11::1")] {
+    for (host, peer) in [("127.0.0.1", "192.88.99.1"), ("::1", "2620:4f:8000:ffff::1")] {
         let Some(web) = image(&format!("exec host {host} 80 web"), &[80]) else { return };
         if TcpListener::bind((host, 0)).is_ok() {
             let mut program = Program::new(web.plan());

@@ -1,11 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{
-    Profile, files,
-    sandbox::access::INHERITED,
-    subnet::{BRIDGE_PEER, BRIDGE_PEER_V6},
-};
+use crate::program::{Profile, files, sandbox::access::INHERITED, subnet::Peer};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -69,7 +65,8 @@ pub(crate) fn variables(home: &Path, port: u16, rules: &Profile) -> Vec<(OsStrin
     }
     if rules.behaviour().has_bridge_peer {
         // Otherwise gunicorn and uvicorn would ignore the proxy headers, and make `http` links.
-        let peers = format!("127.0.0.1,{BRIDGE_PEER},::ffff:{BRIDGE_PEER},{BRIDGE_PEER_V6}");
+        let Peer { v4, v6 } = Peer::of(rules.behaviour());
+        let peers = format!("127.0.0.1,{v4},::ffff:{v4},{v6}");
         all.push(("FORWARDED_ALLOW_IPS".into(), peers.into()));
     }
     if rules.root.is_some() {

@@ -188,7 +188,13 @@ impl Profile {
     pub(crate) fn subnet(&self) -> Subnet {
         let program = self.image.as_ref().and_then(|image| image.name.clone());
         let mail = self.mail.as_deref().and_then(MailServer::parse);
-        Subnet { program, further: self.further_names(), aliases: Vec::new(), mail }
+        Subnet {
+            program,
+            further: self.further_names(),
+            aliases: Vec::new(),
+            mail,
+            behaviour: self.behaviour(),
+        }
     }
 
     /// Checks its further images, and the rules that only a network of its own can follow.

@@ -18,7 +18,7 @@ use crate::{
             guard::ProcessRole,
             network::{Inside, NetworkPlace, NetworkPlan},
         },
-        subnet::{Position, Subnet},
+        subnet::{Peer, Position, Subnet},
     },
 };
 use quorate_client::Endpoint;
@@ -185,11 +185,12 @@ impl Wiring {
             let is_bridged = plan.behaviour().has_bridge_peer;
             // An image may serve its administration on the loopback, and the same port.
             hosts.insert(usize::from(!is_bridged), Position::PROGRAM.address().into());
-            let address = InstanceAddress::private(&holder.inside, &hosts, port, is_bridged);
+            let peer = is_bridged.then(|| Peer::of(plan.behaviour()));
+            let address = InstanceAddress::private(&holder.inside, &hosts, port, peer);
             return Ok(AddressSearch::new(vec![address]));
         }
         let candidate = |host| match &self.holder {
-            Some(holder) => Ok(InstanceAddress::private(&holder.inside, &[host], port, false)),
+            Some(holder) => Ok(InstanceAddress::private(&holder.inside, &[host], port, None)),
             None => Endpoint::parse(&SocketAddr::new(host, port).to_string()).map(Into::into),
         };
         let candidates = hosts.into_iter().map(candidate).collect::<Result<_, _>>();

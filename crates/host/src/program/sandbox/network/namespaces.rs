@@ -8,8 +8,7 @@ use super::{
 use crate::{
     listener::LOOPBACK_DEVICE,
     program::subnet::{
-        BRIDGE_PEER, BRIDGE_PEER_V6, DEVICE, EPHEMERAL_PORTS, MTU, MailServer, NAME_SERVER,
-        PREFIX_BITS, Position, Subnet,
+        DEVICE, EPHEMERAL_PORTS, MTU, MailServer, NAME_SERVER, PREFIX_BITS, Peer, Position, Subnet,
     },
 };
 use quorate_system::{files::ignore_not_found, sockets::ListenerSource};
@@ -80,9 +79,10 @@ impl Namespaces {
                 image.links.add_neighbour(index, other.address(), other.hardware_address())?;
             }
             if position == Position::PROGRAM {
-                image.links.add_local(LOOPBACK_DEVICE, BRIDGE_PEER.into())?;
+                let peer = Peer::of(subnet.behaviour);
+                image.links.add_local(LOOPBACK_DEVICE, peer.v4.into())?;
                 // The kernel may lack IPv6.
-                let _ = image.links.add_local(LOOPBACK_DEVICE, BRIDGE_PEER_V6.into());
+                let _ = image.links.add_local(LOOPBACK_DEVICE, peer.v6.into());
             }
             image.name_server = Some(bind_name_server()?);
             if let Some(server) = &subnet.mail {
