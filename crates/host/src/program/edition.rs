@@ -673,6 +673,12 @@ table! {
     ///
     /// `subnet.rs` defines that network.
     has_distant_peer: Images(6),
+
+    /// Whether a look-up of another domain's mail servers fails, as in an internal network of Docker.
+    ///
+    /// **An `MX` query for a name that its network lacks.** It gets `SERVFAIL`. Before, it got
+    /// `NXDOMAIN`, so forms refused every address.
+    fails_mail_queries: Edition(6),
 }
 
 impl Behaviour {

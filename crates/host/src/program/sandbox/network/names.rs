@@ -2,7 +2,7 @@
 
 use crate::program::{Notice, notices::Notices, subnet::Subnet};
 use simple_dns::{
-    CLASS, OPCODE, Packet, PacketFlag, RCODE, ResourceRecord,
+    CLASS, OPCODE, Packet, PacketFlag, RCODE, ResourceRecord, TYPE,
     rdata::{A, RData},
 };
 use std::net::{Ipv4Addr, UdpSocket};
@@ -74,7 +74,11 @@ impl NameServer {
                 reply.answers.push(record);
             }
         } else {
-            *reply.rcode_mut() = RCODE::NameError;
+            // A form that checks an address takes a failure for no evidence. For any other type,
+            // musl would wait 5 s after one.
+            let is_for_mail = question.qtype == TYPE::MX.into();
+            let fails = is_for_mail && self.subnet.behaviour.fails_mail_queries;
+            *reply.rcode_mut() = if fails { RCODE::ServerFailure } else { RCODE::NameError };
             let is_reverse = REVERSE_ZONES.iter().any(|zone| name.ends_with(zone));
             unknown = (!is_reverse && !name.is_empty()).then_some(name);
         }
@@ -101,13 +105,15 @@ fn readable<'a>(labels: impl Iterator<Item = &'a [u8]>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::edition::Behaviour;
     use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
-    use simple_dns::{Name, Question, TYPE};
+    use simple_dns::{Name, Question};
 
     fn server() -> NameServer {
         NameServer::new(Subnet {
             program: Some("web".into()),
             further: vec!["my_db".into()],
+            behaviour: Behaviour::NEWEST,
             ..Subnet::default()
         })
     }
@@ -128,6 +134,7 @@ mod tests {
             ("web", TYPE::AAAA, RCODE::NoError, None, None),
             ("web", TYPE::MX, RCODE::NoError, None, None),
             ("Web.example", TYPE::A, RCODE::NameError, None, Some("web.example")),
+            ("tea.example", TYPE::MX, RCODE::ServerFailure, None, Some("tea.example")),
             ("a\n\"b.example", TYPE::TXT, RCODE::NameError, None, Some("a??b.example")),
             ("1.0.17.172.in-addr.arpa", TYPE::PTR, RCODE::NameError, None, None),
         ] {
