@@ -630,17 +630,17 @@ table! {
 
     /// Whether it goes on when one of its images exits, under `settle`.
     ///
-    /// **An image's own exit, or the crash of its server.** It ends only that image, which may start
-    /// again (`crates/host/src/program/running/restarts.rs`). Before, the whole program ended, and
-    /// a bundle had no `restart`.
+    /// **An image's own exit, or the crash of its server.** It ends only that image, which may
+    /// start again (`crates/host/src/program/running/restarts.rs`). Before, the whole program
+    /// ended, and a bundle had no `restart`.
     restarts_services: Images(6),
 
     /// Whether an exit code fails its stop only if it may have been saving.
     ///
     /// **An exit code during a stop.** It fails the stop only if, at the stop signal or later, a
-    /// process of that image has a file of the state open or mapped for writing, or fails to open any
-    /// file for writing. A signal, and a code that reports `SIGKILL` or a fault, always count.
-    /// Before, every keeper's exit code counted.
+    /// process of that image has a file of the state open or mapped for writing, tries to rename,
+    /// link, create or truncate one, or fails to open any file for writing. A signal, and a code
+    /// that reports `SIGKILL` or a fault, always count. Before, every keeper's exit code counted.
     excuses_exit_codes: Images(6),
 
     /// Whether a person's cookie with a comma or a space comes back.
@@ -658,9 +658,9 @@ table! {
 
     /// Whether a thread's clock gains after an odd number of reads.
     ///
-    /// **A thread that keeps reading its clock, with `trace`:** It gains at the 545th read, and under
-    /// `timers` at the 16,385th. Before, it gained one read earlier, and so never within the pairs
-    /// in which MariaDB reads.
+    /// **A thread that keeps reading its clock, with `trace`:** It gains at the 545th read, and
+    /// under `timers` at the 16,385th. Before, it gained one read earlier, and so never within the
+    /// pairs in which MariaDB reads.
     has_odd_period: Edition(6),
 
     /// Whether its root seems to have Docker's capabilities.
@@ -674,11 +674,20 @@ table! {
     /// `subnet.rs` defines that network.
     has_distant_peer: Images(6),
 
-    /// Whether a look-up of another domain's mail servers fails, as in an internal network of Docker.
+    /// Whether a look-up of another domain's mail servers fails, as in an internal network of
+    /// Docker.
     ///
     /// **An `MX` query for a name that its network lacks.** It gets `SERVFAIL`. Before, it got
     /// `NXDOMAIN`, so forms refused every address.
     fails_mail_queries: Edition(6),
+
+    /// Whether a mounted file has the time of the start at which it has last changed.
+    ///
+    /// **The time of a mounted file or folder.** Each start stores a Borsh map in
+    /// `work/quorate/.mounts`, from `SERVICE:PATH` to a SHA-256 and Unix milliseconds. A file's
+    /// hash covers its bytes, and a folder's the Borsh list of its names. An entry whose hash is
+    /// new gets the start's time. Before, all had the time 0.
+    dates_mounted_files: Images(6),
 }
 
 impl Behaviour {

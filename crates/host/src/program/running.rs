@@ -27,7 +27,7 @@ pub(crate) use timeline::{ClockView, Pace, Timeline};
 pub(crate) use version_rules::VersionRules;
 
 use super::{
-    InstanceAddress, Mechanism, Notice, Profile, ProgramError, ProgramPlan, UserRules,
+    FilesError, InstanceAddress, Mechanism, Notice, Profile, ProgramError, ProgramPlan, UserRules,
     address::AddressSearch,
     files::{self, file_times::FileTimes},
     messages::GuardMessage,
@@ -39,6 +39,7 @@ use super::{
         image::{
             changes::Overlay,
             further::{UsedFolders, remove_others},
+            mounted_times::MountedTimes,
             shared,
         },
     },
@@ -98,6 +99,11 @@ impl ProgramPlan {
         if let Some(bundle) = &inputs.bundle {
             let program = rules.subnet().program;
             shared::take_over(&self.home, bundle, program.as_deref(), self.start_time())?;
+            if let Some(time) = self.start_time().filter(|_| rules.behaviour().dates_mounted_files)
+            {
+                MountedTimes::renew(&self.home, bundle, time)
+                    .map_err(FilesError::at(&self.home))?;
+            }
         }
         if rules.behaviour().has_databases && !keeps_others {
             let used = UsedFolders::of(&rules, inputs.bundle.as_ref());

@@ -48,8 +48,8 @@
 //!   has entries there fills it. Both go by the order of the start.
 //! - **A volume that a deployment adds.** Unless it will take a folder over, it gets what a service
 //!   has written at the target outside all mounts, as in edition 5.
-//! - **Mounted files.** They are read-only, with the time 0. A `file` has the mode 0644, and a
-//!   `program` or a `folder` 0755.
+//! - **Mounted files.** They are read-only, and before edition 6 have the time 0. A `file` has the
+//!   mode 0644, and a `program` or a `folder` 0755.
 //! - **`temporary`:** It is empty at each start, with the mode 1777 and the time 0.
 //! - **A target.** It follows the image's links, but none inside another mount. Outer targets are
 //!   mounted first.

@@ -9,6 +9,7 @@
 //! | `further` | does so for an image that runs beside it |
 //! | `service` | lays a service's settings over that configuration |
 //! | `mounts` | places a service's mounts, and writes what they show |
+//! | `mounted_times` | gives mounted files their times |
 //! | `shared` | creates, fills, moves and deletes the volumes of services |
 //! | `asked` | finds the volumes that an image and the options ask for |
 //! | `shipped` | checks the files that come with it |
@@ -27,6 +28,7 @@ pub(crate) mod carried;
 pub(crate) mod changes;
 mod filled;
 pub(crate) mod further;
+pub(crate) mod mounted_times;
 mod mounts;
 mod outside;
 pub(crate) mod own_files;

@@ -8,14 +8,14 @@
 //! A target follows the image's links, but no link inside another mount, which a service may have
 //! made. This runs before any process of the instance does.
 
-use super::{ImageStart, shared, volumes::create_folder};
+use super::{ImageStart, mounted_times::MountedTimes, shared, volumes::create_folder};
 use crate::program::{
     Bundle, FileTree, FilesError, Mount, Service,
     files::{
         self,
         lookup::{Found, Lookup},
     },
-    image_parts::{ImageFolders, ServiceMount},
+    image_parts::ServiceMount,
     rules::volumes::is_reserved,
 };
 use std::{
@@ -33,6 +33,8 @@ pub(super) struct PlacedMount {
     /// A relative path without links.
     pub(super) target: PathBuf,
     is_file: bool,
+    /// The path as the service has it.
+    path: String,
 }
 
 impl PlacedMount {
@@ -53,7 +55,10 @@ impl PlacedMount {
             });
             let target = inside.map_or_else(|| resolve(root, written, is_file), Ok);
             let target = target.map_err(|reason| format!("the mount at {path:?} {reason}"))?;
-            placed.push((written, Self { mount: mount.clone(), target, is_file }));
+            placed.push((
+                written,
+                Self { mount: mount.clone(), target, is_file, path: path.clone() },
+            ));
         }
         let mut all = Vec::from_iter(placed.into_iter().map(|(_written, placed)| placed));
         all.sort_by(|one, other| one.target.cmp(&other.target));
@@ -92,6 +97,7 @@ impl ImageStart {
         time: Option<SystemTime>,
     ) -> Result<(), FilesError> {
         let Some(service) = &self.service else { return Ok(()) };
+        let times = MountedTimes::read(program_home).map_err(FilesError::at(program_home))?;
         let mut prepared: Vec<ServiceMount> = Vec::new();
         let mut prepare = |number: usize, placed: &PlacedMount| {
             let own = files::private(&home.canonicalize()?).join("mounts").join(number.to_string());
@@ -102,11 +108,12 @@ impl ImageStart {
                     (work.join(shared::create(&work, name, time)?), *writable)
                 }
                 Mount::Files(position) => {
-                    write_tree(&service.bundle.contents().files[*position], &own)?;
+                    let key = MountedTimes::key_of(&service.name, &placed.path);
+                    write_tree(&service.bundle.contents().files[*position], &own, &times, &key)?;
                     (own, false)
                 }
                 Mount::Temporary => {
-                    fs::create_dir(&own).and_then(|()| finish(&own, 0o1777))?;
+                    fs::create_dir(&own).and_then(|()| finish(&own, 0o1777, UNIX_EPOCH))?;
                     (own, true)
                 }
             };
@@ -130,26 +137,6 @@ impl ImageStart {
         Ok(())
     }
 
-    /// Whether a run in the folder `home` has put a link or a file in the way of a mount. The
-    /// machine's files are within reach while the sandbox follows those paths.
-    pub(crate) fn has_moved_mounts(&self, home: &Path) -> bool {
-        let has_moved = |root: &Path, path: &Path| {
-            let is_in_the_way = |step: &Path| match root.find(step) {
-                Found::Link(_) => true,
-                Found::File => step != path,
-                Found::Nothing | Found::Folder => false,
-            };
-            path.ancestors().any(is_in_the_way)
-        };
-        let ImageFolders { volumes, mounts, .. } = &self.folders;
-        let outermost = mounts.iter().filter(|mount| !mount.is_nested).map(|mount| &mount.target);
-        let mut targets = volumes.iter().map(|volume| &volume.target).chain(outermost);
-        let work = files::work(home);
-        let is_gone = |name: &Path| !matches!(work.find(name), Found::Folder);
-        targets.any(|target| has_moved(&files::changes(home), target))
-            || volumes.iter().any(|volume| has_moved(&work, &volume.name) || is_gone(&volume.name))
-    }
-
     /// Lets it run again with the files that it has left in the folder `home`. Its temporary
     /// folders are emptied.
     pub(crate) fn prepare_again(&mut self, home: &Path) -> Result<(), FilesError> {
@@ -163,7 +150,7 @@ impl ImageStart {
                     create_mount_point(source, path, inner.source.is_file(), Some(UNIX_EPOCH))?;
                 }
             }
-            finish(source, 0o1777)
+            finish(source, 0o1777, UNIX_EPOCH)
         };
         let is_temporary = |at: &usize| mounts[*at].is_writable && mounts[*at].volume.is_none();
         files::remove_written(&files::overlay(home))
@@ -172,22 +159,25 @@ impl ImageStart {
     }
 }
 
-fn write_tree(tree: &FileTree, path: &Path) -> io::Result<()> {
+/// `key` names the tree among the `times`.
+fn write_tree(tree: &FileTree, path: &Path, times: &MountedTimes, key: &str) -> io::Result<()> {
     match tree {
-        FileTree::File(bytes) => fs::write(path, bytes).and_then(|()| finish(path, 0o644)),
-        FileTree::Program(bytes) => fs::write(path, bytes).and_then(|()| finish(path, 0o755)),
+        FileTree::File(bytes) | FileTree::Program(bytes) => fs::write(path, bytes)?,
         FileTree::Folder(entries) => {
             fs::create_dir(path)?;
-            entries.iter().try_for_each(|(name, entry)| write_tree(entry, &path.join(name)))?;
-            finish(path, 0o755)
+            for (name, entry) in entries {
+                write_tree(entry, &path.join(name), times, &format!("{key}/{name}"))?;
+            }
         }
     }
+    let mode = if matches!(tree, FileTree::File(_)) { 0o644 } else { 0o755 };
+    finish(path, mode, times.time_of(key))
 }
 
 /// Gives an entry attributes that are equal at all members.
-fn finish(path: &Path, mode: u32) -> io::Result<()> {
+fn finish(path: &Path, mode: u32, time: SystemTime) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))?;
-    files::set_time(path, UNIX_EPOCH)
+    files::set_time(path, time)
 }
 
 fn create_mount_point(

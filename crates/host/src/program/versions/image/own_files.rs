@@ -1,6 +1,6 @@
 //! The files that the replica itself keeps in a program's state, beside the further images.
 //!
-//! It writes them once all processes have ended. A program without an image can reach their folder,
+//! It writes them while no process runs. A program without an image can reach their folder,
 //! so no link is followed.
 
 use super::further::{MARK, create_parent, is_marked};
@@ -21,16 +21,19 @@ pub(crate) enum OwnFile {
     Workers,
     /// To whom the program has given its cookies.
     Cookies,
+    /// When each mounted file has last changed.
+    Mounts,
 }
 
 impl OwnFile {
-    const ALL: [Self; 2] = [Self::Workers, Self::Cookies];
+    const ALL: [Self; 3] = [Self::Workers, Self::Cookies, Self::Mounts];
 
     /// No image can have such a name.
     fn name(self) -> &'static str {
         match self {
             Self::Workers => ".workers",
             Self::Cookies => ".cookies",
+            Self::Mounts => ".mounts",
         }
     }
 
