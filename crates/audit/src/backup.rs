@@ -4,13 +4,15 @@
 //! Deliberate changes are detected by the audit of the log and the snapshot.
 
 pub mod capture;
+pub mod encryption;
 pub mod hold;
 pub mod sequencer;
 pub mod states;
 
 use crate::{Error, Listener, overlay::Overlay};
+use encryption::Encryption;
 use quorate_config::Config;
-use quorate_ledger::Log;
+use quorate_ledger::{DiskKey, Log};
 use quorate_node::{
     ReplaySettings,
     backup::{BackupError, Folders},
@@ -27,6 +29,9 @@ use std::{
 
 /// The format of a replica's backup.
 pub const FORMAT: &str = "quorate-backup/1";
+
+/// Likewise, if its exchanges and its snapshot are encrypted.
+pub const ENCRYPTED_FORMAT: &str = "quorate-backup/2";
 
 pub(crate) const MANIFEST_NAME: &str = "manifest.json";
 
@@ -66,8 +71,11 @@ impl BackupKind {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// [`FORMAT`].
+    /// [`FORMAT`] or [`ENCRYPTED_FORMAT`].
     pub format: String,
+    /// Which key it has, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
     /// The origin of the chain.
     pub origin: String,
     /// The replica whose data was backed up.
@@ -118,6 +126,11 @@ impl Manifest {
         dir.join(MANIFEST_NAME).is_file()
     }
 
+    /// Returns the backup's key, unless it is plain. One of these files must have its secret.
+    pub fn key(&self, secrets: &[PathBuf]) -> Result<Option<DiskKey>, Error> {
+        self.encryption.as_ref().map(|encryption| encryption.key(secrets)).transpose()
+    }
+
     /// Writes the manifest durably. It must be the backup's last file.
     pub fn write(&self, dir: &Path) -> Result<(), Error> {
         write_manifest(dir, self)
@@ -156,7 +169,8 @@ fn read_manifest<T: DeserializeOwned>(dir: &Path, kind: BackupKind) -> Result<T,
     })?;
     let format = value.get("format").and_then(serde_json::Value::as_str);
     let kinds = [BackupKind::Replica, BackupKind::Sequencer];
-    match kinds.into_iter().find(|kind| format == Some(kind.format())) {
+    let plain = format.map(|format| if format == ENCRYPTED_FORMAT { FORMAT } else { format });
+    match kinds.into_iter().find(|kind| plain == Some(kind.format())) {
         Some(found) if found == kind => {}
         Some(found) => {
             let message = format!("the backup is a {}'s, not a {}'s", found.name(), kind.name());
@@ -320,6 +334,7 @@ mod tests {
         fs::write(dir.path().join("policy.txt"), b"").unwrap();
         let manifest = Manifest {
             format: FORMAT.to_owned(),
+            encryption: None,
             origin: "shop.example/quorate/5f2c9a17d0e84b63/bft".to_owned(),
             replica: 3,
             service: "kv".to_owned(),

@@ -10,7 +10,8 @@ use crate::{
     sequencer::config_near,
 };
 use quorate_ledger::{
-    Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
+    Disk as _, DiskKey, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
+    TileKind,
 };
 use quorate_node::backup::Contents;
 use quorate_proof::{Entry, Policy, PolicyChain, Strict, Witnessed};
@@ -25,6 +26,9 @@ use std::{
 
 /// A running replica replaces the log's mark file, which can make an attempt fail.
 const OPEN_ATTEMPTS: u32 = 3;
+
+const LOCKED: &str = "the backup is encrypted, so only its hashes and certificates were checked; \
+    pass --config or --secret for the rest";
 
 /// A folder's log and newest snapshot. The folder is never modified.
 pub struct DataFolder {
@@ -41,6 +45,8 @@ pub struct DataFolder {
     pub service: Option<String>,
     /// The number of certified entries, according to a backup's manifest.
     pub listed_size: Option<u64>,
+    key: Option<DiskKey>,
+    is_locked: bool,
 }
 
 /// Reads `service` from the configuration next to this log's data folder. Without it, the audit
@@ -55,6 +61,22 @@ fn configured_service(log: &Path) -> Option<String> {
 impl DataFolder {
     /// Opens `DIR/log`, or `DIR/data/log` of a replica's folder.
     pub fn open(dir: PathBuf, policy: &Policy) -> AuditResult<Self> {
+        Self::with_key(dir, policy, None)
+    }
+
+    /// Leaves out the exchanges and the snapshot, because the backup's key is missing.
+    pub fn lock(&mut self) {
+        self.is_locked = true;
+        self.snapshots = None;
+    }
+
+    /// Whether that is so.
+    pub fn is_locked(&self) -> bool {
+        self.is_locked
+    }
+
+    /// Like [`Self::open`], for a backup with this key.
+    pub fn with_key(dir: PathBuf, policy: &Policy, key: Option<DiskKey>) -> AuditResult<Self> {
         let log = [dir.join("log"), dir.join("data/log"), dir.clone()];
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
@@ -66,7 +88,7 @@ impl DataFolder {
         })?;
         let unreadable = |error| Error::failed("file", error);
         let disk = FileDisk::open(log).map_err(unreadable)?;
-        let overlay = Overlay::new(disk.clone()).map_err(unreadable)?;
+        let overlay = Overlay::with_key(disk.clone(), key).map_err(unreadable)?;
         // The files name the number of their folder, which no policy tells.
         let mut owner = Owner { chain: policy.origin().chain, replica: ReplicaId(0) };
         loop {
@@ -75,13 +97,15 @@ impl DataFolder {
                     return Ok(Self {
                         disk,
                         reader: opened.log.reader(),
-                        snapshots: open_snapshots(log, owner)?,
+                        snapshots: open_snapshots(log, owner, key)?,
                         torn_bytes: opened.truncated_bytes,
                         uncertified: 0,
                         snapshot: None,
                         checked_early: None,
                         service: configured_service(log),
                         listed_size: None,
+                        key,
+                        is_locked: false,
                     });
                 }
                 Err(LogError::Foreign { found, .. }) if found.replica > owner.replica => {
@@ -95,8 +119,12 @@ impl DataFolder {
     /// Reads what this folder, which is the backup `dir`, offers to a recovery.
     pub fn backup_states(&self, dir: &Path, policies: &PolicyChain) -> Result<BackupStates, Error> {
         let service = self.service.as_deref().unwrap_or_default();
-        let read =
-            || Contents::read(&crate::overlay::open_read_only(dir, self.reader.owner())?, policies);
+        let read = || {
+            Contents::read(
+                &crate::overlay::open_backup(dir, self.reader.owner(), self.key)?,
+                policies,
+            )
+        };
         let contents = read().map_err(|error| crate::backup::failure(&error))?;
         Ok(BackupStates::new(dir, contents, service))
     }
@@ -218,6 +246,9 @@ impl DataFolder {
         indices: Range<u64>,
         wanted: &[bool],
     ) -> AuditResult<Exchanges> {
+        if self.is_locked {
+            return Ok(Exchanges::Withheld(LOCKED.to_owned()));
+        }
         let mut exchanges = Vec::with_capacity(wanted.len());
         for (index, wanted) in indices.zip(wanted) {
             exchanges.push(if *wanted { self.exchange(index)? } else { None });
@@ -246,7 +277,7 @@ impl DataFolder {
     /// Opens the log again. Returns whether more of it is pruned now.
     fn follow_pruning(&mut self) -> bool {
         let open = |_| {
-            let disk = FileDisk::open(self.disk.path()).and_then(Overlay::new).ok()?;
+            let disk = Overlay::with_key(FileDisk::open(self.disk.path()).ok()?, self.key).ok()?;
             Some(Log::open(disk, self.reader.owner()).ok()?.log.reader())
         };
         match (0..OPEN_ATTEMPTS).find_map(open) {
@@ -295,14 +326,18 @@ impl DataFolder {
 }
 
 /// Opens the snapshot folder next to the log's folder.
-fn open_snapshots(log: &Path, owner: Owner) -> AuditResult<Option<Snapshots<Overlay>>> {
+fn open_snapshots(
+    log: &Path,
+    owner: Owner,
+    key: Option<DiskKey>,
+) -> AuditResult<Option<Snapshots<Overlay>>> {
     let Some(dir) = log.parent().map(|data| data.join("snapshots")).filter(|dir| dir.is_dir())
     else {
         return Ok(None);
     };
     let unreadable = |error| Error::failed("file", error);
     let disk = FileDisk::open(dir).map_err(unreadable)?;
-    Ok(Some(Snapshots::new(Overlay::new(disk).map_err(unreadable)?, owner)))
+    Ok(Some(Snapshots::new(Overlay::with_key(disk, key).map_err(unreadable)?, owner)))
 }
 
 fn snapshot_error(error: SnapshotError) -> AuditError {

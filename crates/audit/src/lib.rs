@@ -83,6 +83,7 @@ pub use replay::NotExecuted;
 use evidence::Exchanges;
 use finding::{AuditError, AuditResult};
 use folder::DataFolder;
+use quorate_ledger::DiskKey;
 use quorate_proof::{ChainRules, PolicyChain};
 use quorate_service::Services;
 use source::LogSource;
@@ -90,17 +91,21 @@ use std::{path::Path, time::Instant};
 use summary::Audited;
 use walk::{LogWalk, Replayer, Scope};
 
-/// Audits a data folder or a backup against a trusted policy, and executes all requests again.
+/// Audits a data folder, or a backup with its key, against a trusted policy. It executes all
+/// requests again.
 pub async fn audit_folder(
-    dir: &Path,
+    (dir, key): (&Path, Option<DiskKey>),
     policies: &PolicyChain,
     services: &Services,
     service: Option<&str>,
     listener: &Listener,
 ) -> Result<(), Error> {
     let audited = async {
-        let mut source =
-            LogSource::Folder(Box::new(DataFolder::open(dir.to_owned(), policies.first())?));
+        let mut source = LogSource::Folder(Box::new(DataFolder::with_key(
+            dir.to_owned(),
+            policies.first(),
+            key,
+        )?));
         let policies = &source.extended(policies.clone()).await?;
         let replayer = Replayer::Service(service.map(str::to_owned));
         audit(policies, &mut source, Scope::default(), services, replayer, listener).await

@@ -4,7 +4,7 @@
 //! disk, least of all under a running replica. So each file keeps the length that it had when the
 //! overlay was created, and all writes stay in memory.
 
-use quorate_ledger::{Disk, DiskError, FileDisk, Owner};
+use quorate_ledger::{Disk, DiskError, DiskKey, Encrypted, FileDisk, Owner};
 use quorate_node::backup::Folders;
 use quorate_system::locked;
 use std::{
@@ -17,7 +17,7 @@ use std::{
 /// An underlying folder, plus the writes that are kept in memory.
 #[derive(Clone, Debug)]
 pub struct Overlay {
-    base: FileDisk,
+    base: Encrypted<FileDisk>,
     files: Arc<Mutex<BTreeMap<String, OverlayFile>>>,
 }
 
@@ -33,6 +33,12 @@ struct OverlayFile {
 impl Overlay {
     /// Creates an overlay in which the folder's files keep their current lengths.
     pub(crate) fn new(base: FileDisk) -> Result<Self, DiskError> {
+        Self::with_key(base, None)
+    }
+
+    /// Likewise, for a folder of a backup that may be encrypted.
+    pub(crate) fn with_key(base: FileDisk, key: Option<DiskKey>) -> Result<Self, DiskError> {
+        let base = Encrypted::new(base, key);
         let mut files = BTreeMap::new();
         for (name, base_length) in base.list()? {
             files.insert(name.clone(), OverlayFile { name, base_length, tail: Vec::new() });
@@ -111,15 +117,24 @@ impl Disk for Overlay {
     }
 }
 
-/// Opens the log and the snapshots of a data folder or a backup without changing them.
+/// Opens the log and the snapshots of a data folder without changing them.
 pub fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay>, DiskError> {
+    open_backup(dir, owner, None)
+}
+
+/// Likewise, for a backup with this key.
+pub fn open_backup(
+    dir: &Path,
+    owner: Owner,
+    key: Option<DiskKey>,
+) -> Result<Folders<Overlay>, DiskError> {
     let open = |name: &str| {
         let path = dir.join(name);
         if !path.is_dir() {
             let missing = std::io::ErrorKind::NotFound.into();
             return Err(DiskError::from_io("read", &path.display().to_string(), missing));
         }
-        Overlay::new(FileDisk::open(path)?)
+        Overlay::with_key(FileDisk::open(path)?, key)
     };
     Ok(Folders { log: open("log")?, snapshots: open("snapshots")?, owner })
 }

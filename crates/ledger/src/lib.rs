@@ -34,6 +34,7 @@
 pub mod archive;
 mod buffered_reader;
 pub mod disk;
+mod encrypted;
 pub mod file_disk;
 mod format;
 pub mod log;
@@ -44,6 +45,7 @@ pub mod tile;
 pub mod wal;
 
 pub use disk::{Disk, DiskError};
+pub use encrypted::{DiskKey, Encrypted};
 pub use file_disk::FileDisk;
 pub use format::Owner;
 pub use log::{

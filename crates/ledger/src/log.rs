@@ -77,7 +77,7 @@ pub const EXCHANGE_BYTES_MAX: usize = 65 << 20;
 
 const ENTRIES: &str = "log-entries";
 const ENTRY_ENDS: &str = "log-entries-ends";
-const EXCHANGES: &str = "log-exchanges";
+pub(crate) const EXCHANGES: &str = "log-exchanges";
 const EXCHANGE_ENDS: &str = "log-exchanges-ends";
 const CERTIFICATES: &str = "log-certificates";
 const CERTIFICATE_INDEX: &str = "log-certificates-index";

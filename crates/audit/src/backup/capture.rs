@@ -1,10 +1,13 @@
 //! Copies a log and a program's states that fit together, while their replica may be running.
 
-use super::failure;
+use super::{
+    encryption::{BackupSecret, Encryption},
+    failure,
+};
 use crate::{Error, Listener, overlay};
 use quorate_config::Config;
 use quorate_host::program::states::{KeptStates, OpenState, PackedState};
-use quorate_ledger::FileDisk;
+use quorate_ledger::{DiskKey, Encrypted, FileDisk};
 use quorate_node::backup::{self, BackupError, Contents, Copied, Folders, states_in};
 use std::{
     fs,
@@ -34,12 +37,23 @@ struct Attempt {
     is_outdated: bool,
 }
 
-/// Fills a backup's `log`, `snapshots` and `versions`.
+/// What a backup has got.
+pub struct Captured {
+    /// Where its log ends.
+    pub copied: Copied,
+    /// What that log offers.
+    pub contents: Contents,
+    /// `None` if it is plain.
+    pub key: Option<(Encryption, DiskKey)>,
+}
+
+/// Fills a backup's `log`, `snapshots` and `versions`. Without a secret, it is plain.
 pub fn capture(
     config: &Config,
     dir: &Path,
+    secret: Option<&BackupSecret>,
     listener: &Listener,
-) -> Result<(Copied, Contents), Error> {
+) -> Result<Captured, Error> {
     let store = states_in(&config.data());
     let is_running =
         TcpStream::connect_timeout(&config.file().listen.operations, POLL_PERIOD).is_ok();
@@ -48,13 +62,16 @@ pub fn capture(
         wait_for_signatures(config, &store);
     }
     let mut attempts_left = ATTEMPTS_MAX;
-    let Attempt { copied, contents, states, .. } = loop {
+    let (Attempt { copied, contents, states, .. }, key) = loop {
         attempts_left -= 1;
-        match attempt(config, &store, dir, listener) {
+        // Another attempt may write other bytes, so it needs another key.
+        let key = secret.map(BackupSecret::new_key).transpose();
+        let key = key.map_err(|error| Error::failed("runtime", error))?;
+        match attempt(config, &store, (dir, key.as_ref().map(|(_, key)| *key)), listener) {
             // A running replica replaces the log's mark file, and deletes old snapshots.
             Err(error) if error.is_damage() && attempts_left > 0 => {}
             Ok(attempt) if attempt.is_outdated && is_running && attempts_left > 0 => {}
-            last => break last.map_err(|error| failure(&error))?,
+            last => break (last.map_err(|error| failure(&error))?, key),
         }
         for part in ["log", "snapshots"].map(|part| dir.join(part)) {
             fs::remove_dir_all(&part).map_err(|error| Error::file(&part, &error))?;
@@ -62,7 +79,7 @@ pub fn capture(
         sleep(if is_running { RETRY_PAUSE } else { POLL_PERIOD });
     };
     copy_program(&store, &states, &states_in(dir)).map_err(|error| failure(&error))?;
-    Ok((copied, contents))
+    Ok(Captured { copied, contents, key })
 }
 
 fn wait_for_signatures(config: &Config, store: &KeptStates) {
@@ -77,7 +94,7 @@ fn wait_for_signatures(config: &Config, store: &KeptStates) {
 fn attempt(
     config: &Config,
     store: &KeptStates,
-    dir: &Path,
+    (dir, key): (&Path, Option<DiskKey>),
     listener: &Listener,
 ) -> Result<Attempt, BackupError> {
     // States are opened first, because the log only grows and must reach them.
@@ -87,13 +104,13 @@ fn attempt(
     });
     let mut states: Vec<_> = unpacked.into_iter().chain(store.open_states()).collect();
     let to = Folders {
-        log: FileDisk::open(dir.join("log"))?,
-        snapshots: FileDisk::open(dir.join("snapshots"))?,
+        log: Encrypted::new(FileDisk::open(dir.join("log"))?, key),
+        snapshots: Encrypted::new(FileDisk::open(dir.join("snapshots"))?, key),
         owner: config.owner(),
     };
     let from = overlay::open_read_only(&config.data(), config.owner())?;
     let copied = backup::copy(&from, &to, config.policies())?;
-    let copy = overlay::open_read_only(dir, to.owner)?;
+    let copy = overlay::open_backup(dir, to.owner, key)?;
     let contents = Contents::read(&copy, config.policies())?;
 
     let had_signatures = states.iter().any(|open| !open.signatures.0.is_empty());

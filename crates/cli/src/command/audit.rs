@@ -13,7 +13,7 @@ use crate::{
 };
 use quorate_audit::{
     archive, audit,
-    backup::Manifest,
+    backup::{Manifest, encryption::secret_files},
     finding::{AuditError, AuditResult},
     folder::DataFolder,
     outsider::Outsider,
@@ -219,6 +219,7 @@ impl Audit {
         }
         if result.is_ok()
             && let LogSource::Folder(folder) = &source
+            && !folder.is_locked()
             && Manifest::exists_in(Path::new(&self.source))
         {
             folder
@@ -295,6 +296,13 @@ impl Audit {
         Some(config.policy().origin_text().to_owned())
     }
 
+    /// Returns the files that may hold a backup's secret, or `None` if the audit can do without.
+    fn secrets(&self) -> Result<Option<Vec<PathBuf>>, Failure> {
+        let config = self.config.as_deref().map(files::load_config_for_log).transpose()?;
+        let secrets = self.secret.clone().or(config.as_ref().map(secret_files));
+        Ok(secrets.or(self.upstream.is_some().then(Vec::new)))
+    }
+
     async fn open_source(&self) -> AuditResult<(PolicyChain, LogSource)> {
         let path = Path::new(&self.source);
         if path.is_dir() {
@@ -307,8 +315,14 @@ impl Audit {
                 }
                 _ => failure,
             })?;
-            let mut folder = DataFolder::open(PathBuf::from(path), policy.first())?;
+            let secrets = self.secrets()?;
+            let key = manifest.as_ref().zip(secrets.as_ref()).map(|(it, secrets)| it.key(secrets));
+            let key = key.transpose()?.flatten();
+            let mut folder = DataFolder::with_key(PathBuf::from(path), policy.first(), key)?;
             if let Some(manifest) = manifest {
+                if manifest.encryption.is_some() && key.is_none() {
+                    folder.lock();
+                }
                 (folder.service, folder.listed_size) =
                     (Some(manifest.service), Some(manifest.size));
             }

@@ -10,7 +10,10 @@ use crate::{
 };
 use quorate_audit::{
     audit_folder,
-    backup::{Manifest, check_origin, failure as backup_failure, states::BackupStates},
+    backup::{
+        Manifest, check_origin, encryption::secret_files, failure as backup_failure,
+        states::BackupStates,
+    },
     overlay,
 };
 use quorate_config::{
@@ -194,8 +197,9 @@ impl Recover {
         }
         let shared = old.policies().up_to(split.map_or(u64::MAX, |it| it.head.size - 1));
         let service = Some(old.file().service.as_str());
+        let key = manifest.key(&[self.secret.clone(), secret_files(&old)].concat())?;
         block_on(audit_folder(
-            &self.from,
+            (&self.from, key),
             &shared,
             program.services(),
             service,
@@ -209,7 +213,7 @@ impl Recover {
         )?;
         let owner = Owner { chain: old.chain(), replica: ReplicaId(manifest.replica) };
         let from =
-            overlay::open_read_only(&self.from, owner).map_err(|it| unreadable(it.into()))?;
+            overlay::open_backup(&self.from, owner, key).map_err(|it| unreadable(it.into()))?;
         let log = Log::open(from.log.clone(), owner).map_err(|it| unreadable(it.into()))?.log;
         let last = backup::last_usable(&log.reader(), &chain, &from.log).map_err(unreadable)?;
         if chain.first_index().0 > last.head.size {

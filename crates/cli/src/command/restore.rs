@@ -5,11 +5,14 @@ use crate::{
 };
 use quorate_audit::{
     audit_folder,
-    backup::{Manifest, check_origin, failure, sequencer::SequencerManifest, states::BackupStates},
+    backup::{
+        Manifest, check_origin, encryption::secret_files, failure, sequencer::SequencerManifest,
+        states::BackupStates,
+    },
     overlay,
 };
 use quorate_config::{Config, SequencerConfig};
-use quorate_ledger::Owner;
+use quorate_ledger::{DiskKey, Owner};
 use quorate_node::{ReplaySettings, backup, sequencer_backup};
 use quorate_types::ReplicaId;
 use std::path::PathBuf;
@@ -41,6 +44,9 @@ pub(crate) struct Restore {
     /// replays its log, or fetches a state from its peers
     #[arg(long, value_name = "FILE", conflicts_with = "keep_votes")]
     trust_state: Option<PathBuf>,
+    /// A copy of the common.key with which the backup is encrypted, if this member lacks that
+    #[arg(long, value_name = "FILE")]
+    secret: Vec<PathBuf>,
 }
 
 impl Restore {
@@ -70,10 +76,17 @@ impl Restore {
         let changed = (configured != saved).then(|| {
             format!("`service` is {configured:?} in the configuration, and {saved:?} in the backup")
         });
-        block_on(audit_folder(&self.backup, &shared, services, service, &listener(console)))?
-            .map_err(|error| Failure::from(error).blame_setting(changed))?;
+        let key = manifest.key(&[secret_files(&config), self.secret.clone()].concat())?;
+        block_on(audit_folder(
+            (&self.backup, key),
+            &shared,
+            services,
+            service,
+            &listener(console),
+        ))?
+        .map_err(|error| Failure::from(error).blame_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
-        let copied = self.write_data(&config, owner, console)?;
+        let copied = self.write_data(&config, (owner, key), console)?;
         files::give_to_owner(&data, &config.keys(), console)?;
         let (size, replica) = (copied.certificate.head.size, config.me());
         if console.is_json() {
@@ -102,12 +115,12 @@ impl Restore {
     fn write_data(
         &self,
         config: &Config,
-        owner: Owner,
+        (owner, key): (Owner, Option<DiskKey>),
         console: &Console,
     ) -> Result<backup::Copied, Failure> {
         let failed = |error: backup::BackupError| Failure::from(failure(&error));
         let from =
-            overlay::open_read_only(&self.backup, owner).map_err(|error| failed(error.into()))?;
+            overlay::open_backup(&self.backup, owner, key).map_err(|error| failed(error.into()))?;
         let contents = backup::Contents::read(&from, config.policies()).map_err(failed)?;
         if self.keep_votes {
             return backup::extend(config, &from).map_err(failed);

@@ -17,8 +17,9 @@ use crate::{Console, Exit, Failure, Program, files, notices::listener, runtime::
 use quorate_audit::{
     audit_folder,
     backup::{
-        FORMAT, Manifest,
-        capture::capture,
+        ENCRYPTED_FORMAT, FORMAT, Manifest,
+        capture::{Captured, capture},
+        encryption::BackupSecret,
         failure,
         hold::note_hold,
         list_files,
@@ -47,7 +48,8 @@ use std::{
     Copies the log up to its newest certified head, its certificates, the newest snapshot,\n\
     a program's versions and newest states, and the policy, but no keys or votes. The replica\n\
     may be running. It fails if a pruned log lacks a state, and warns if none is signed.\n\
-    The backup gets its name only after it has passed an audit, which runs no HTTP program.\n\n\
+    The backup gets its name only after it has passed an audit, which runs no HTTP program.\n\
+    A program's requests and responses are encrypted with the common secret in keys/.\n\n\
     A sequencer's backup holds its newest snapshot, and a program's versions and kept files. No\n\
     quorum certifies those, so the sequencer's key signs the backup.")]
 pub(crate) struct Snapshot {
@@ -59,10 +61,17 @@ pub(crate) struct Snapshot {
     /// backup that lacks a state
     #[arg(long)]
     no_audit: bool,
+    /// Do not encrypt the requests and responses, so that an auditor can read them without the
+    /// common secret. They hold your users' passwords
+    #[arg(long)]
+    plain: bool,
     /// The folder to create. It must not exist
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
 }
+
+const NOT_ENCRYPTED: &str = "anybody who gets this backup can read its requests and responses, \
+    because this member runs no program or lacks the common secret; --plain accepts that";
 
 /// The command's result.
 #[derive(Serialize)]
@@ -141,7 +150,13 @@ impl Snapshot {
         program: &Program,
         console: &Console,
     ) -> Result<(Manifest, Vec<StateReport>), Failure> {
-        let (copied, contents) = capture(config, dir, &listener(console))?;
+        let secret = BackupSecret::of(config).filter(|_secret| !self.plain);
+        if secret.is_none() && !self.plain {
+            console.warning("backup-plain", NOT_ENCRYPTED);
+        }
+        let Captured { copied, contents, key } =
+            capture(config, dir, secret.as_ref(), &listener(console))?;
+        let (encryption, key) = key.unzip();
         let states = BackupStates::new(dir, contents, &config.file().service);
         if !self.no_audit {
             states.check_reach().map_err(|error| {
@@ -156,7 +171,8 @@ impl Snapshot {
         files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);
         let manifest = Manifest {
-            format: FORMAT.to_owned(),
+            format: if key.is_some() { ENCRYPTED_FORMAT } else { FORMAT }.to_owned(),
+            encryption,
             origin: config.policy().origin_text().to_owned(),
             replica: config.owner().replica.0,
             service: config.file().service.clone(),
@@ -171,7 +187,7 @@ impl Snapshot {
         if !self.no_audit {
             let (services, service) = (program.services(), Some(config.file().service.as_str()));
             let audited = block_on(audit_folder(
-                dir,
+                (dir, key),
                 config.policies(),
                 services,
                 service,

@@ -632,6 +632,16 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "backup-format":
         "The folder is not a backup from `quorate snapshot`, or has a format that this version \
          cannot read. Check the path, or use the version that wrote it.";
+    "backup-secret":
+        "A backup's requests and responses are encrypted with the common secret that was in force \
+         when it was taken. The message names its file, which every member and every saved folder \
+         of that time has. Nothing was changed. A single replica can also start without a backup, \
+         and fetch its data from the others.";
+    "backup-plain":
+        "The backup holds every request and response in clear text, with your users' passwords. \
+         Only a member that runs a program has a common secret to encrypt them with, once all \
+         replicas have started. Keep this backup as safe as the data folder. With --plain, the \
+         command does not warn.";
     "backup-other-member":
         "A sequencer restores only its own backups, and a replica only those of replicas. Nothing \
          was restored. Either also recovers without a backup.";
