@@ -1,10 +1,12 @@
 //! `quorate deploy`, which installs a new version of the replicas' program.
 
 mod accepting;
+mod backups;
 mod checkpoints;
 mod commands;
 mod compose;
 mod dumps;
+mod exits;
 mod fetching;
 mod further;
 mod holds;

@@ -11,7 +11,7 @@ use std::fs;
 /// Writes `box.tar`, whose `/media` has a file.
 const SAVE: &str = r#"
     mkdir -p root/bin root/etc root/media root/run root/var saved
-    tools=$(which sh cat mkdir rm stat)
+    tools=$(which sh cat mkdir rm sleep stat)
     cp $tools root/bin; ln -s ../run root/var/run; printf logo >root/media/logo
     cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
     cc -o root/bin/box shell.c; echo 'hosts: files' >root/etc/nsswitch.conf
@@ -52,7 +52,7 @@ services:
 volumes: {media: {}, log: {}}
 "#;
 
-fn user_with_image() -> Option<User> {
+pub(super) fn user_with_image() -> Option<User> {
     if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces]) {
         return None;
     }
@@ -70,7 +70,7 @@ impl Fixture {
         Some(Self::of_user(user_with_image()?, arguments))
     }
 
-    fn of_user(user: User, arguments: &str) -> (Self, Dev) {
+    pub(super) fn of_user(user: User, arguments: &str) -> (Self, Dev) {
         let line =
             format!("{arguments} --dir cluster --port {} --call-timeout 60000", free_ports());
         let dev = Dev::start(&user, &Vec::from_iter(line.split(' ')));
@@ -81,11 +81,11 @@ impl Fixture {
 
     /// Returns what the program's shell prints for a command, after a quorum has agreed on that.
     #[track_caller]
-    fn shell(&self, command: &str) -> String {
+    pub(super) fn shell(&self, command: &str) -> String {
         self.user.run(&["curl", "--data", command, &gateway(&self.ready, 0)]).exits(0).stdout
     }
 
-    fn deploy_files(&self, arguments: &str) -> Run {
+    pub(super) fn deploy_files(&self, arguments: &str) -> Run {
         self.wait_until_serving();
         self.user.line(&format!("deploy {arguments} {}", gateway(&self.ready, 0)))
     }

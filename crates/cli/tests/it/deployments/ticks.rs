@@ -1,9 +1,9 @@
-//! Timers run while nobody visits, but not in a version that may still be taken back.
+//! Timers run while nobody visits, also in a version that has had no request.
 
 use super::{COUNTER, Fixture};
 use crate::running::wait_for;
 use quorate_host::program::Mechanism;
-use std::{fs, thread::sleep, time::Duration};
+use std::fs;
 
 /// Notes each second in a file.
 const SCHEDULER: &str = "
@@ -16,7 +16,7 @@ threading.Thread(target=schedule, daemon=True).start()";
 
 #[test]
 #[ignore = "long"]
-fn an_idle_program_runs_its_timers_once_its_version_has_had_a_request_long() {
+fn an_idle_program_runs_its_timers_also_after_a_deployment_long() {
     if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces, Mechanism::Timers]) {
         return;
     }
@@ -31,11 +31,8 @@ fn an_idle_program_runs_its_timers_once_its_version_has_had_a_request_long() {
     wait_for("a tick", || (0..4).all(|i| seconds(i).len() >= before + 9));
 
     fixture.user.write("app/form", "{} again");
-    let deployed = fixture.deploy_with(&fixture.line, &["--discard=/"]).exits(0);
-    assert!(deployed.stderr.contains("timers wait"), "{deployed:?}");
-    let before = seconds(0);
-    sleep(Duration::from_secs(12));
-    assert_eq!(seconds(0), before);
+    fixture.deploy_with(&fixture.line, &["--discard=/"]).exits(0);
+    let before = seconds(0).len();
+    wait_for("the end of the trial", || (0..4).all(|i| seconds(i).len() >= before + 9));
     assert_eq!(fixture.count(1).exits(0).stdout, "2 again");
-    assert!(seconds(1).len() >= before.len() + 5);
 }
