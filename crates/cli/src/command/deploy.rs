@@ -335,8 +335,8 @@ impl Deploy {
         let is_new = !is_running && self.again.is_none();
         if is_new && matches!(progress, Progress::Running(_)) && has_timers(&reached).await {
             console.note(
-                "timers wait for the first request. Going back undoes a migration only before \
-                 that request, which a client may have sent already",
+                "going back undoes a migration only before the first request. A client may have \
+                 sent one already, and a timer that is due brings one after about ten seconds",
             );
         }
         if is_running && !withdraws && matches!(progress, Progress::Running(_)) {
