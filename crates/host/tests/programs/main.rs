@@ -93,6 +93,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     stops::the_crash_of_a_server_ends_the_program_unless_its_version_is_named_or_older
     stops::a_server_may_fail_within_the_request_that_has_started_it_from_edition_5_on
     stops::in_an_image_only_a_process_that_can_hold_data_fails_a_stop_long
+    stops::an_exit_code_fails_the_stop_of_an_image_only_if_that_may_have_been_saving
     stops::in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped
     stops::a_stop_signal_that_can_do_nothing_is_replaced
     containers::an_image_has_its_users_and_owners_and_only_one_capability

@@ -202,6 +202,22 @@ pub(crate) fn in_an_image_only_a_process_that_can_hold_data_fails_a_stop_long() 
     }
 }
 
+pub(crate) fn an_exit_code_fails_the_stop_of_an_image_only_if_that_may_have_been_saving() {
+    for (on_stop, edition, is_kept) in [
+        ("exit 30", 6, true),
+        ("exit 30", 5, false),
+        ("exit 137", 6, false),
+        (": >/data/rows; exit 30", 6, false),
+        ("true >/data/missing/rows; exit 30", 6, false),
+        ("ln /start /data/rows; exit 30", 6, false),
+    ] {
+        let script = format!("trap 'kill $!; wait; {on_stop}' TERM; server 80 & wait");
+        let Some(mut image) = TestImage::new(&script, &["server"]) else { return };
+        image.rules.edition = edition;
+        assert_eq!(checkpoint(image.plan()).is_ok(), is_kept, "{on_stop} in edition {edition}");
+    }
+}
+
 pub(crate) fn in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped() {
     let script =
         "sh -c 'watcher; exit' & until [ -e /tmp/up ]; do sleep 0.05; done; exec server 80";

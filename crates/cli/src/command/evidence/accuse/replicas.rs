@@ -1,7 +1,7 @@
 //! Reads a batch from the replicas' log, and submits an accusation to them.
 
 use crate::Failure;
-use quorate_audit::{folder::DataFolder, source::LogSource};
+use quorate_audit::{backup::Manifest, folder::DataFolder, source::LogSource};
 use quorate_client::{Authorities, Call, Client, Endpoint, Options};
 use quorate_proof::{Policy, content_digest, receipt::BatchProof};
 use quorate_rollup::{
@@ -74,6 +74,10 @@ impl Replicas {
             LogSource::gateway(endpoint.clone(), &self.policy, self.authorities.clone())
         };
         let Some(data) = &self.data else { return Ok(self.gateways.iter().map(gateway).collect()) };
+        if Manifest::exists_in(data) && Manifest::read_and_check(data)?.encryption.is_some() {
+            return Err(Failure::usage("backup-secret", "the backup is encrypted")
+                .hint("pass a replica's data folder, or a backup that was taken with --plain"));
+        }
         let folder = DataFolder::open(data.clone(), &self.policy).map_err(|it| it.failure())?;
         Ok(vec![LogSource::Folder(Box::new(folder))])
     }
