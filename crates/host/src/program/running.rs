@@ -14,6 +14,7 @@ mod part;
 mod port_watch;
 mod reachable;
 mod restarts;
+mod running_part;
 mod scripts;
 mod settling;
 mod timed;
@@ -47,10 +48,11 @@ use super::{
 use crate::agreed::{self, AgreedValues};
 use further::{FurtherImages, Side};
 use mailbox::Mailbox;
-use part::{Part, PreparedPart, RunningPart};
+use part::{Part, PreparedPart};
 use quorate_system::blocking;
 use quorate_types::{Digest, UnixMillis};
 use restarts::Restartable;
+use running_part::RunningPart;
 use settling::Settler;
 use std::{
     fmt::Display,
@@ -149,7 +151,7 @@ impl ProgramPlan {
             if self.rules().image.is_some() { IMAGE_SETTLE_TIMEOUT } else { Duration::ZERO };
         let has_background = self.rules().has(Mechanism::Settle);
         let background = if has_background { BACKGROUND_TIMEOUT } else { Duration::ZERO };
-        part::IDLE_TIMEOUT
+        running_part::IDLE_TIMEOUT
             + background
             + self.saving.timeout
             + self.start_timeout
@@ -244,8 +246,9 @@ impl Program {
 
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
     pub async fn restart(&mut self) -> Result<InstanceAddress, ProgramError> {
-        let port = self.launch().await?;
-        self.wait_until_started(port).await
+        // Every caller's future would have the size of these two, and unoptimised code copies it.
+        let port = Box::pin(self.launch()).await?;
+        Box::pin(self.wait_until_started(port)).await
     }
 
     /// Does the part of a restart that writes files, and starts the images before it.

@@ -17,8 +17,9 @@
 
 use super::{
     IMAGE_REST, IMAGE_SETTLE_TIMEOUT, idle, jobs,
-    part::{PreparedPart, RunningPart},
+    part::PreparedPart,
     port_watch::{PortWatch, RestClock, find_missing},
+    running_part::RunningPart,
     timed,
     timeline::{Timeline, with_timers},
     wiring::{ListenerView, Wiring},

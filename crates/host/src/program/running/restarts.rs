@@ -5,25 +5,27 @@
 //!
 //! - **An exit.** It ends only its own image, and fails no switch. So does the crash of a server. A
 //!   kill by the machine, and any end on a full disk, still end the whole program.
-//! - **During the program's start.** Only a worker may exit, if it has a policy or the program has a
-//!   state.
+//! - **During the program's start.** Only a worker may exit, if it has a policy or the program has
+//!   a state.
 //! - **The moment.** Before a request, once all images rest and their timers have fired, each exit
 //!   gets that request's time. Then the services that are due start, in the order of their start.
-//! - **The policy.** It is the service's `restart`. An image without a Compose file always restarts.
-//!   So does the program's own, without a delay and up to three times for one request.
-//! - **What it keeps.** All its files, except those in `/dev/shm` and in `temporary` mounts. It exits
-//!   at once if it has put a link in the way of a mount. No job runs again.
+//! - **The policy.** It is the service's `restart`. An image without a Compose file always
+//!   restarts. So does the program's own, without a delay and up to three times for one request.
+//! - **What it keeps.** All its files, except those in `/dev/shm` and in `temporary` mounts. It
+//!   exits at once if it has put a link in the way of a mount. No job runs again.
 //! - **Its values.** Its start has the request's time. Its seed is that of the program's start,
 //!   ` restart `, the request's seed, a space and the number of the attempt, from 0.
 //! - **Its time.** It gets time until it rests. The program's own image first gets time until it
 //!   listens, and then 250 ms and `start_wait_ms` of timers.
-//! - **A response with a 5xx.** Without layer 2, it counts for nothing if a service with a port has failed since the
-//!   request began. Otherwise one request could empty a cache or a queue at every member.
+//! - **A response with a 5xx.** Without layer 2, it counts for nothing if a service with a port has
+//!   failed since the request began. Otherwise one request could empty a cache or a queue at every
+//!   member.
 
 use super::{
     POLL_PERIOD, Program, RunningProgram,
     health::{EndedService, Health},
-    part::{Part, RunningPart},
+    part::Part,
+    running_part::RunningPart,
     timed,
     timeline::with_timers,
 };

@@ -1,6 +1,6 @@
 //! The mechanism `settle`: a request waits until the program has finished the last one's work.
 
-use super::{health::Health, output::OutputProbe, part::RunningPart};
+use super::{health::Health, output::OutputProbe, running_part::RunningPart};
 use crate::program::{Notice, NoticeBoard, threads::Threads};
 use quorate_system::Child;
 use std::{

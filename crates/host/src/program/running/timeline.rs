@@ -9,10 +9,10 @@
 //!
 //! - **The clocks.** All threads see one time. It begins 505 µs after the start's agreed time, and
 //!   after a switch 5 s later. The monotonic clocks show one day at that agreed time.
-//! - **A thread that keeps reading them.** It gains 1 ms with each 16,384 reads at one time, and from
-//!   edition 6 on 16,385. Until
-//!   it is ahead, a read of a monotonic clock counts a 64th, because garbage collectors read that
-//!   often. No other thread sees that, and its own clock never goes back.
+//! - **A thread that keeps reading them.** It gains 1 ms with each 16,384 reads at one time, and
+//!   from edition 6 on 16,385. Until it is ahead, a read of a monotonic clock counts a 64th,
+//!   because garbage collectors read that often. No other thread sees that, and its own clock never
+//!   goes back.
 //! - **A deadline.** It is rounded up to 505 µs past a millisecond.
 //! - **A relative sleep of under 1 ms, or a timer that is set for the past.** It fires once all
 //!   sleep, and moves no clock. That ends after 64 of a thread, or 1,024 of an image, that each
@@ -48,7 +48,7 @@
 use super::{
     catch_up::{CatchUp, LEAD, next_step},
     health::Health,
-    part::RunningPart,
+    running_part::RunningPart,
     settling::{Settler, pause_after},
 };
 use crate::program::{
