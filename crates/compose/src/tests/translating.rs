@@ -286,5 +286,6 @@ fn a_restart_policy_enters_the_bundle_from_edition_6_on() {
         assert_eq!(bundle.in_edition(6).service("web").unwrap().restart, policy, "{keys}");
         assert_eq!(bundle.in_edition(5).hash(), plain.hash(), "{keys}");
     }
+    assert!(!desktop.notes().contains("no effect"));
     assert!(read("restart: sometimes").unwrap_err().contains("unless-stopped"));
 }
