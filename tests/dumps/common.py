@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Callable, Iterable, Iterator, Mapping, Sequence
 
 SCRIPTS = Path(__file__).resolve().parents[2] / "crates/host/dumps"
-SCRIPT_BYTES_MAX = 32 << 10
+SCRIPT_BYTES_MAX = 64 << 10
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 # The programs that a script finds in an image: Debian's with mawk, or Alpine's BusyBox.

@@ -60,7 +60,7 @@ select format('select %L', '#' || to_json(oid::regclass::text)), case relkind
     else format('copy (select %s from only %s) to stdout', (
       select string_agg(quote_ident(attname), ', ' order by attname) from pg_attribute
       where attrelid = c.oid and attnum > 0 and not attisdropped), oid::regclass) end
-  from pg_class c where oid >= 16384 and relkind in ('r', 'm', 'S') \gexec
+  from pg_class c where oid >= 16384 and relkind in ('r', 'm', 'S') and relispopulated \gexec
 \echo #large objects
 copy (select oid, lomowner::regrole, lomacl, md5(lo_get(oid))
   from pg_largeobject_metadata) to stdout;

@@ -309,6 +309,18 @@ class Hazard(NamedTuple):
     named: str
 
 
+def failing_row(table: str, value: str, expression: str) -> Hazard:
+    """Returns a table whose check now fails, with an error that quotes the value."""
+    function = "function probe(text) returns boolean language sql as"
+    return Hazard(
+        f"""create {function} 'select true';
+        create table {table} (name text check (probe(name)));
+        insert into {table} values ('{value}');
+        create or replace {function} 'select {expression} is not null';""",
+        table,
+    )
+
+
 HAZARDS = {
     "a changed built-in object": Hazard(
         """create extension if not exists unaccent;
@@ -339,24 +351,11 @@ HAZARDS = {
         reset search_path;""",
         "public.same",
     ),
-    "a row that names no function": Hazard(
-        f"""create table hooks (name text);
-        create materialized view hooked as select name::regproc from hooks;
-        insert into hooks values ('f{SECRET}');""",
-        "hooked",
+    "a row that names no function": failing_row("hooked", f"f{SECRET}", "$1::regproc"),
+    "a row that an unsupported feature quotes": failing_row(
+        "resolved", f"d{SECRET}.b.c", "$1::regclass"
     ),
-    "a row that an unsupported feature quotes": Hazard(
-        f"""create table paths (name text);
-        create materialized view resolved as select name::regclass from paths;
-        insert into paths values ('d{SECRET}.b.c');""",
-        "resolved",
-    ),
-    "a row that names no file": Hazard(
-        f"""create table files (name text);
-        create materialized view opened as select pg_read_file(name) from files;
-        insert into files values ('{SECRET}');""",
-        "opened",
-    ),
+    "a row that names no file": failing_row("opened", f"{SECRET}", "pg_read_file($1)"),
     "a check that old rows fail": Hazard(
         f"""create function cap() returns int language sql as 'select {SECRET}';
         create table offers (price int check (price <= cap()));
