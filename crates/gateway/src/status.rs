@@ -185,6 +185,8 @@ pub struct MailStatus {
     pub waiting: u64,
     /// The age of the oldest of them.
     pub oldest_seconds: u64,
+    /// How many mails of the last five days it has given up, and no member has noted as sent.
+    pub given_up: u64,
     /// By replica id: how many mails of the last five days each member has noted as sent.
     pub sent: Vec<u64>,
     /// This member's last failure since its last success. It may quote the relay.

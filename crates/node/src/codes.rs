@@ -446,8 +446,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          quorate.toml, and restart the replica. See docs/tasks/mail.md.";
     "mail-relay":
         "This member's relay cannot be reached, or has refused the login or a mail. `quorate \
-         status` shows its last reply. The next member tries after 45 s, and this one again after \
-         a pause that doubles from a minute to six hours.";
+         status` shows its last reply. The next member tries after 45 s. This one leaves a relay \
+         that takes no mail alone for 5 s to ten minutes, and a refused mail for a minute to six \
+         hours. It gives up an unknown recipient, and a mail that is too large. For a relay with \
+         a certificate of its own, name that file in `mail.cacert`.";
     "mail-waits":
         "No member's relay has accepted a mail. `quorate status` shows each operator its own \
          relay's last reply. A mail is deleted after five days, or after `log.erase_after_days` if \

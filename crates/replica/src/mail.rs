@@ -23,7 +23,11 @@
 //! a wrong clock repeats nothing. It begins mail only in a turn's first 25 s. Relays may take
 //! minutes to confirm a mail that they have delivered. So a transfer that still runs after 30 s is
 //! noted as *slow*, and nobody begins that mail for ten minutes. A member that never gets the last
-//! reply never tries that mail again.
+//! reply never tries that mail again. It notes the mail as slow, so that one more member tries. If
+//! another member has noted that already, it notes the mail as sent.
+//!
+//! [`TransferOutcome::of`] says what each reply means. A relay that takes no mail now is left alone
+//! for 5 s, which double up to ten minutes until it accepts one.
 //!
 //! Mail is durable in `data/mail` before each switch, because no replay repeats it afterwards. A
 //! member that has skipped entries may have missed notes, so it deletes its earlier mail.
@@ -44,6 +48,7 @@
 
 mod book;
 mod note;
+mod replies;
 mod sender;
 #[cfg(test)]
 mod tests;
@@ -51,7 +56,8 @@ mod tests;
 pub use book::{MailBook, MailRecord};
 pub(crate) use note::is_recorded;
 pub use note::{MAIL_PATH, Note, Progress, recorded};
-pub use sender::{MailAction, MailSender, TransferOutcome};
+pub use replies::{Reply, Step, TransferOutcome};
+pub use sender::{MailAction, MailSender};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{ReplicaId, UnixMillis};

@@ -16,7 +16,7 @@ pub struct MailTable {
     pub relay: Option<String>,
     /// The file whose first line is that user's password. It is read for each connection.
     pub password_file: Option<PathBuf>,
-    /// A PEM file with the only certificate authorities to trust for the relay.
+    /// A PEM file with the relay's own certificate, or the only authorities to trust for it.
     pub cacert: Option<PathBuf>,
 }
 

@@ -24,8 +24,13 @@ impl PublishedMail {
     pub(super) fn warnings(&self, lacks_relay: bool) -> impl Iterator<Item = ProgramWarning> {
         let no_relay = "this member has no relay, so some mail is 45 s late, and none leaves if no \
                         member has one; set `relay` under [mail] in quorate.toml";
-        let waits = "mail has waited for ten minutes; each member's operator sees its relay's last \
-                     reply in `quorate status`";
+        let waits = if lacks_relay {
+            "mail has waited for ten minutes, or the others have given it up, which a member \
+             without a relay never learns"
+        } else {
+            "mail has waited for ten minutes; each member's operator sees its relay's last reply \
+             in `quorate status`"
+        };
         let is_late =
             locked(&self.0).as_ref().is_some_and(|it| it.oldest_seconds >= WAIT_SECONDS_MAX);
         let all = [
@@ -48,6 +53,8 @@ impl PublishedMail {
             "The age of the oldest of those",
             status.oldest_seconds,
         );
+        let help = "Mails of five days that this member has given up, and that no member has sent";
+        metrics.gauge("mail_given_up", help, status.given_up);
     }
 }
 

@@ -5,11 +5,12 @@
 //! | this one | performs the sender's actions |
 //! | `office` | feeds it the spool and the log's notes, and deletes the mail that has gone |
 //! | `journal` | stores its records |
-//! | `relay` | talks SMTP |
+//! | `login`, `relay` | connect to the relay; hand it a mail |
 //!
 //! [`MailSender`]: quorate_replica::mail::MailSender
 
 mod journal;
+mod login;
 mod office;
 mod relay;
 

@@ -14,7 +14,7 @@ const SLOW_PAUSE: Duration = Duration::from_secs(600);
 /// The most sent mails of one member. Beyond that, its oldest ones are forgotten.
 const SENT_MAX: usize = 1_000_000;
 
-/// The most slow mails of one member. A correct one has one at a time.
+/// The most slow mails of one member that nobody has sent.
 const SLOW_MAX: usize = 10_000;
 
 /// One change of a book. Its driver stores each before it performs the next action.
@@ -32,6 +32,8 @@ pub enum MailRecord {
     Unnoted(MailId),
     /// This member's relay may have delivered it, so this member never tries again.
     Abandoned(MailId),
+    /// This member's relay has refused it for good.
+    Undeliverable(MailId),
 }
 
 /// The sum of a member's records.
@@ -43,6 +45,7 @@ pub struct MailBook {
     slow: BTreeMap<ReplicaId, BTreeMap<MailId, UnixMillis>>,
     unnoted: BTreeSet<MailId>,
     abandoned: BTreeSet<MailId>,
+    undeliverable: BTreeSet<MailId>,
     unstored: Vec<MailRecord>,
 }
 
@@ -66,7 +69,8 @@ impl MailBook {
             MailRecord::Read(next) => self.next = self.next.max(next),
             MailRecord::Horizon(time) => self.horizon = self.horizon.max(time),
             MailRecord::Sent(id, member) => {
-                self.unnoted.remove(&id);
+                self.own_sets().into_iter().for_each(|set| _ = set.remove(&id));
+                self.slow.values_mut().for_each(|all| _ = all.remove(&id));
                 let sent = self.sent.entry(member).or_default();
                 sent.insert(id);
                 if sent.len() > SENT_MAX {
@@ -78,7 +82,12 @@ impl MailBook {
             }
             MailRecord::Unnoted(id) => _ = self.unnoted.insert(id),
             MailRecord::Abandoned(id) => _ = self.abandoned.insert(id),
+            MailRecord::Undeliverable(id) => _ = self.undeliverable.insert(id),
         }
+    }
+
+    fn own_sets(&mut self) -> [&mut BTreeSet<MailId>; 3] {
+        [&mut self.unnoted, &mut self.abandoned, &mut self.undeliverable]
     }
 
     /// Returns the records that were added since the last time.
@@ -98,6 +107,7 @@ impl MailBook {
         sent.chain(slow)
             .chain(self.unnoted.iter().copied().map(MailRecord::Unnoted))
             .chain(self.abandoned.iter().copied().map(MailRecord::Abandoned))
+            .chain(self.undeliverable.iter().copied().map(MailRecord::Undeliverable))
             .chain([MailRecord::Horizon(self.horizon), MailRecord::Read(self.next)])
     }
 
@@ -114,7 +124,7 @@ impl MailBook {
             match progress {
                 _ if !counts || self.is_noted(&id) => {}
                 Progress::Sent => self.add(MailRecord::Sent(id, member)),
-                Progress::Slow if self.slow.get(&member).map_or(0, BTreeMap::len) >= SLOW_MAX => {}
+                Progress::Slow if !self.takes_slow_notes(member) => {}
                 Progress::Slow => self.add(MailRecord::Slow(id, member, later(time, SLOW_PAUSE))),
             }
         }
@@ -131,6 +141,7 @@ impl MailBook {
             || self.is_noted(id)
             || self.unnoted.contains(id)
             || self.abandoned.contains(id)
+            || self.undeliverable.contains(id)
     }
 
     pub(super) fn is_in_transfer(&self, id: &MailId, time: UnixMillis) -> bool {
@@ -141,11 +152,34 @@ impl MailBook {
         &self.unnoted
     }
 
-    pub(super) fn on_transferred(&mut self, id: MailId) {
+    fn takes_slow_notes(&self, member: ReplicaId) -> bool {
+        self.slow.get(&member).is_none_or(|all| all.len() < SLOW_MAX)
+    }
+
+    /// Returns the mails for which this member has got no last reply, and which the log does not
+    /// show as slow yet.
+    pub(super) fn unnoted_silences(&self, me: ReplicaId) -> impl Iterator<Item = MailId> {
+        let (noted, has_room) = (self.slow.get(&me), self.takes_slow_notes(me));
+        let is_new = move |id: &MailId| has_room && noted.is_none_or(|all| !all.contains_key(id));
+        self.abandoned.iter().copied().filter(is_new)
+    }
+
+    pub(super) fn was_slow_elsewhere(&self, id: &MailId, me: ReplicaId) -> bool {
+        self.slow.iter().any(|(member, all)| *member != me && all.contains_key(id))
+    }
+
+    /// Records the end of this member's own transfer.
+    pub(super) fn add_own(&mut self, id: MailId, record: fn(MailId) -> MailRecord) {
         // Another member may have noted it meanwhile, and then no further note would count.
         if !self.is_noted(&id) {
-            self.add(MailRecord::Unnoted(id));
+            self.add(record(id));
         }
+    }
+
+    /// Returns how many of the remembered mails this member has given up, and nobody has sent.
+    #[must_use]
+    pub fn given_up(&self) -> usize {
+        self.abandoned.len() + self.undeliverable.len()
     }
 
     /// Returns how many of the remembered mails a member has noted as sent.
@@ -157,8 +191,8 @@ impl MailBook {
     /// Forgets the mail that has expired at this time, which the log must have reached.
     pub fn forget_expired(&mut self, time: UnixMillis) {
         let is_alive = |id: &MailId| later(id.time, LIFETIME) >= time;
-        let sets = self.sent.values_mut().chain([&mut self.unnoted, &mut self.abandoned]);
-        sets.for_each(|set| set.retain(is_alive));
-        self.slow.values_mut().for_each(|all| all.retain(|_id, until| *until >= time));
+        self.own_sets().into_iter().for_each(|set| set.retain(is_alive));
+        self.sent.values_mut().for_each(|set| set.retain(is_alive));
+        self.slow.values_mut().for_each(|all| all.retain(|id, _until| is_alive(id)));
     }
 }

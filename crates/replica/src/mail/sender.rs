@@ -1,6 +1,6 @@
 //! Decides when a member connects to its relay, orders a note, and sends a mail. It does no I/O.
 
-use super::{MailBook, MailId, MailRecord, Note, Progress, later};
+use super::{MailBook, MailId, MailRecord, Note, Progress, TransferOutcome, later};
 use quorate_types::{Index, ReplicaId, UnixMillis};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,8 +13,9 @@ const BEGIN_TIME: Duration = Duration::from_secs(25);
 /// A transfer that still runs this far into its turn is noted as slow.
 const SLOW_TIME: Duration = Duration::from_secs(30);
 
-/// A dead relay is tried this often. That adds no entry.
-const CONNECT_PAUSE: Duration = Duration::from_secs(5);
+/// The pause for a relay that takes no mail doubles between these. A try adds no entry.
+const RELAY_PAUSE_MIN: Duration = Duration::from_secs(5);
+const RELAY_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// The shortest time between two notes, unless a mail is slow.
 const NOTE_PAUSE: Duration = Duration::from_secs(1);
@@ -40,17 +41,6 @@ pub enum MailAction {
     Transfer(MailId),
     /// Close the connection.
     Disconnect,
-}
-
-/// How a transfer has ended. Only a success keeps the connection.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum TransferOutcome {
-    /// The relay has accepted the mail.
-    Sent,
-    /// It certainly has not.
-    Refused,
-    /// Its last reply never came.
-    Unknown,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -102,6 +92,8 @@ pub struct MailSender {
     due: VecDeque<MailId>,
     scan_at: Duration,
     relay: Relay,
+    /// Its last pause since it has accepted a mail.
+    relay_pause: Duration,
     anchor: Option<Anchor>,
     /// When the note that is being ordered was submitted, and the slow mail in it.
     ordering: Option<(Duration, Option<MailId>)>,
@@ -127,6 +119,7 @@ impl MailSender {
             } else {
                 Relay::Missing
             },
+            relay_pause: Duration::ZERO,
             anchor: None,
             ordering: None,
             note_at: Duration::ZERO,
@@ -227,15 +220,16 @@ impl MailSender {
             Relay::Busy { id, slow_at: Some(at) } if self.anchor?.latest(now) >= at => Some(id),
             _ => None,
         };
-        let unnoted = self.book.unnoted();
+        let sent = self.book.unnoted().iter().map(|id| (*id, Progress::Sent));
+        let unanswered = self.book.unnoted_silences(self.me).map(|id| (id, Progress::Slow));
+        let mut news = sent.chain(unanswered).peekable();
         let lacks_time = matches!(self.relay, Relay::Idle);
-        let is_wanted = now >= self.note_at && (lacks_time || !unnoted.is_empty());
+        let is_wanted = now >= self.note_at && (lacks_time || news.peek().is_some());
         let is_due = slow.is_some() || is_wanted && self.has_read_own_note();
         if !is_due {
             return None;
         }
-        let sent = unnoted.iter().map(|id| (*id, Progress::Sent));
-        let items = slow.map(|id| (id, Progress::Slow)).into_iter().chain(sent);
+        let items = slow.map(|id| (id, Progress::Slow)).into_iter().chain(news);
         let note = Note { member: self.me, items: items.take(Note::ITEMS_MAX).collect() };
         self.ordering = Some((now, slow));
         Some(note)
@@ -243,8 +237,12 @@ impl MailSender {
 
     /// Takes the end of [`MailAction::Connect`].
     pub fn on_connected(&mut self, now: Duration, has_succeeded: bool) {
-        let closed = Relay::Closed { retry_at: now + CONNECT_PAUSE };
-        self.relay = if has_succeeded { Relay::Idle } else { closed };
+        self.relay = if has_succeeded { Relay::Idle } else { self.pause_relay(now) };
+    }
+
+    fn pause_relay(&mut self, now: Duration) -> Relay {
+        self.relay_pause = (self.relay_pause * 2).clamp(RELAY_PAUSE_MIN, RELAY_PAUSE_MAX);
+        Relay::Closed { retry_at: now + self.relay_pause }
     }
 
     /// Takes the entry and the time of a note, or `None` if it was not ordered in time.
@@ -263,14 +261,18 @@ impl MailSender {
     /// Takes the end of [`MailAction::Transfer`].
     pub fn on_transferred(&mut self, now: Duration, outcome: TransferOutcome) {
         let Relay::Busy { id, .. } = self.relay else { return };
-        self.relay = Relay::Closed { retry_at: now };
+        self.relay = if outcome.keeps_connection() { Relay::Idle } else { self.pause_relay(now) };
         match outcome {
             TransferOutcome::Sent => {
-                self.relay = Relay::Idle;
-                self.book.on_transferred(id);
+                self.relay_pause = Duration::ZERO;
+                self.book.add_own(id, MailRecord::Unnoted);
             }
-            TransferOutcome::Unknown => self.book.add(MailRecord::Abandoned(id)),
-            TransferOutcome::Refused => {
+            TransferOutcome::Unknown if self.book.was_slow_elsewhere(&id, self.me) => {
+                self.book.add_own(id, MailRecord::Unnoted);
+            }
+            TransferOutcome::Unknown => self.book.add_own(id, MailRecord::Abandoned),
+            TransferOutcome::Undeliverable => self.book.add_own(id, MailRecord::Undeliverable),
+            TransferOutcome::Busy | TransferOutcome::Refused => {
                 self.due.retain(|due| *due != id);
                 if let Some(retry) = self.waiting.get_mut(&id) {
                     retry.pause = (retry.pause * 2).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);

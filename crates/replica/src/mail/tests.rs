@@ -14,7 +14,7 @@ const START_MS: u64 = 1_800_000_000_000;
 
 /// Mail is written, and faults happen, for so long. Then everything must arrive.
 const TROUBLE_MS: u64 = 300_000;
-const END_MS: u64 = 3_600_000;
+const END_MS: u64 = 7_200_000;
 
 struct Dice(u64);
 
@@ -45,6 +45,14 @@ struct Member {
     down_until: u64,
     lag_until: u64,
     in_transfer: Option<MailId>,
+    /// How often its relay has turned it away since it has accepted a mail, and when last.
+    turned_away: (u32, u64),
+}
+
+impl Member {
+    fn turn_away(&mut self, now: u64) {
+        self.turned_away = (self.turned_away.0 + 1, now);
+    }
 }
 
 #[derive(Default)]
@@ -54,8 +62,12 @@ struct World {
     log: Vec<(UnixMillis, Note)>,
     mails: Vec<MailId>,
     delivered: BTreeMap<MailId, Vec<u64>>,
-    /// The mails for which a reply was lost, or a note has missed its turn.
+    /// The mails whose note has missed its turn.
     excused: BTreeSet<MailId>,
+    /// How many transfers of a mail have got no last reply, or a late refusal.
+    silences: BTreeMap<MailId, u32>,
+    /// How often the relays were asked for each recipient that they do not know.
+    unknown: BTreeMap<MailId, u32>,
 }
 
 impl World {
@@ -67,9 +79,12 @@ impl World {
         self.has_faults && self.now < TROUBLE_MS
     }
 
-    fn kill(&mut self, member: &mut Member, dice: &mut Dice) {
-        let unnoted = member.sender.take().map(|sender| sender.book.unnoted().clone());
-        self.excused.extend(unnoted.into_iter().flatten().chain(member.in_transfer.take()));
+    fn kill(&mut self, me: ReplicaId, member: &mut Member, dice: &mut Dice) {
+        if let Some(MailSender { book, .. }) = member.sender.take() {
+            self.excused.extend(book.unnoted().iter().copied().chain(book.unnoted_silences(me)));
+        }
+        self.excused.extend(member.in_transfer.take());
+        member.turned_away = (0, 0);
         member
             .events
             .retain(|(_at, event)| matches!(event, Event::Logged(_) | Event::Delivered(_)));
@@ -78,7 +93,7 @@ impl World {
 
     fn step(&mut self, me: ReplicaId, member: &mut Member, dice: &mut Dice) {
         if self.is_troubled() && dice.below(800) == 0 {
-            self.kill(member, dice);
+            self.kill(me, member, dice);
         } else if self.is_troubled() && dice.below(400) == 0 {
             member.lag_until = self.now + dice.below(8_000);
         }
@@ -111,24 +126,44 @@ impl World {
         let luck = if self.is_troubled() { dice.below(20) } else { 19 };
         let mut plan = |after, event| member.events.push((self.now + after, event));
         match action {
-            MailAction::Connect => plan(dice.below(300), Event::Connected(luck > 4)),
+            MailAction::Connect => {
+                let (count, last) = member.turned_away;
+                let pause = if count == 0 { 0 } else { (2_500 << count.min(9)).min(600_000) };
+                assert!(self.now >= last + pause, "a login follows {count} refusals too soon");
+                plan(dice.below(300), Event::Connected(luck > 4));
+            }
             MailAction::Order(note) => {
                 plan(dice.below(if luck < 2 { 2_000 } else { 300 }), Event::Logged(note))
             }
             MailAction::Disconnect => {}
             MailAction::Transfer(id) => {
                 member.in_transfer = Some(id);
-                let (after, outcome) = match luck {
-                    0 | 1 => (0, TransferOutcome::Refused),
-                    2 => (MailSender::TRANSFER_TIME.as_millis() as u64, TransferOutcome::Unknown),
-                    3 => (dice.below(500_000), TransferOutcome::Sent),
-                    _ => (0, TransferOutcome::Sent),
+                let reply = |code, text| Some(Reply::new(code, text));
+                let silence = MailSender::TRANSFER_TIME.as_millis() as u64;
+                // Once a reply is lost, the next one often is.
+                let is_mute = self.silences.contains_key(&id) && dice.below(2) == 0;
+                let (after, step, reply, is_delivered) = match luck {
+                    _ if self.unknown.contains_key(&id) => {
+                        (0, Step::Recipient, reply(550, "5.1.1"), false)
+                    }
+                    _ if is_mute => (0, Step::End, None, dice.below(4) > 0),
+                    0 => (0, Step::Command, [None, reply(421, "")][dice.below(2) as usize], false),
+                    1 => (0, Step::Recipient, reply(450, "4.2.0"), false),
+                    2 => (0, Step::Recipient, reply(554, "5.7.1"), false),
+                    3 => (dice.below(2) * silence, Step::End, None, dice.below(4) > 0),
+                    4 => (dice.below(60_000), Step::End, reply(451, "4.3.0"), false),
+                    5 => (dice.below(500_000), Step::End, reply(250, "2.0.0"), true),
+                    _ => (0, Step::End, reply(250, "2.0.0"), true),
                 };
-                if outcome != TransferOutcome::Refused {
+                if is_delivered {
                     plan(0, Event::Delivered(id));
                 }
+                let outcome = TransferOutcome::of(step, reply);
                 plan(after, Event::Transferred(outcome));
-                self.excused.extend((outcome == TransferOutcome::Unknown).then_some(id));
+                self.unknown.entry(id).and_modify(|count| *count += 1);
+                if outcome == TransferOutcome::Unknown || after > 0 && !is_delivered {
+                    *self.silences.entry(id).or_default() += 1;
+                }
             }
         }
     }
@@ -147,7 +182,12 @@ impl World {
                     sender.on_ordered(now, None);
                 }
             }
-            (Event::Connected(is_up), Some(sender)) => sender.on_connected(now, is_up),
+            (Event::Connected(is_up), Some(sender)) => {
+                sender.on_connected(now, is_up);
+                if !is_up {
+                    member.turn_away(self.now);
+                }
+            }
             (Event::Ordered(entry, time), Some(sender)) => {
                 sender.on_ordered(now, Some((entry, time)))
             }
@@ -155,6 +195,11 @@ impl World {
                 member.in_transfer = None;
                 sender.on_transferred(now, outcome);
                 member.disk.extend(sender.book.take_unstored());
+                if outcome == TransferOutcome::Sent {
+                    member.turned_away = (0, 0);
+                } else if !outcome.keeps_connection() {
+                    member.turn_away(self.now);
+                }
             }
             (_, None) => {}
         }
@@ -180,11 +225,9 @@ fn run(seed: u64, has_faults: bool, correct: u16) -> (World, BTreeSet<MailId>) {
         world.now += STEP_MS;
         if world.now < TROUBLE_MS && dice.below(30) == 0 {
             let hash = Sha256::of(&[&seed.to_be_bytes(), &world.now.to_be_bytes()]).0;
-            world.mails.push(MailId {
-                time: world.time(),
-                tag: *hash.first_chunk().unwrap(),
-                number: 0,
-            });
+            let id = MailId { time: world.time(), tag: *hash.first_chunk().unwrap(), number: 0 };
+            world.mails.push(id);
+            world.unknown.extend((has_faults && dice.below(10) == 0).then_some((id, 0)));
         }
         if world.is_troubled() && correct < MEMBERS && dice.below(40) == 0 {
             let progress = [Progress::Sent, Progress::Slow][dice.below(2) as usize];
@@ -216,18 +259,29 @@ fn without_faults_each_mail_leaves_once_within_five_seconds_or_one_turn_after_a_
 #[test]
 fn mail_is_repeated_or_lost_only_for_the_stated_reasons() {
     let seeds = std::env::var("QUORATE_MAIL_SEEDS").map_or(20, |count| count.parse().unwrap());
-    let mut once = 0;
+    let (mut once, mut twice) = (0, 0);
     for seed in 0..seeds {
         let (world, suppressed) = run(seed, true, 3 + seed as u16 % 2);
         for id in &world.mails {
-            match world.delivered.get(id).map_or(0, Vec::len) {
-                0 => assert!(suppressed.contains(id), "seed {seed}: {id} is lost"),
-                1 => once += 1,
-                _ => assert!(world.excused.contains(id), "seed {seed}: {id} is repeated"),
+            let silences = world.silences.get(id).copied().unwrap_or(0);
+            match (world.delivered.get(id).map_or(0, Vec::len), world.unknown.get(id)) {
+                _ if world.excused.contains(id) && world.delivered.contains_key(id) => {}
+                (0, Some(asked)) => assert!(
+                    *asked <= u32::from(MEMBERS) || world.excused.contains(id),
+                    "seed {seed}: {id} was tried {asked} times"
+                ),
+                (0, None) => assert!(
+                    suppressed.contains(id)
+                        || silences + u32::from(world.excused.contains(id)) >= 2,
+                    "seed {seed}: {id} is lost"
+                ),
+                (1, _) => once += 1,
+                (2, _) if silences > 0 => twice += 1,
+                (copies, _) => panic!("seed {seed}: {id} has arrived {copies} times"),
             }
         }
     }
-    assert!(once > 20 * seeds);
+    assert!(once > 15 * seeds && twice > 0, "{once} and {twice}");
 }
 
 #[test]
@@ -265,12 +319,15 @@ fn a_book_survives_its_compaction_and_forgets_only_expired_mail() {
         MailRecord::Sent(id(4), ReplicaId(1)),
         MailRecord::Unnoted(id(5)),
         MailRecord::Abandoned(id(6)),
+        MailRecord::Undeliverable(id(7)),
+        MailRecord::Slow(id(8), ReplicaId(1), UnixMillis(9)),
         MailRecord::Read(Index(9)),
     ]);
     book.forget_expired(later(UnixMillis(4), LIFETIME));
     let book = MailBook::from_iter(book.records());
-    let done = Vec::from_iter((1..8).filter(|time| book.is_done(&id(*time))));
-    assert_eq!((done, book.next()), (vec![1, 4, 5, 6], Index(9)));
+    let done = Vec::from_iter((1..9).filter(|time| book.is_done(&id(*time))));
+    assert_eq!((done, book.next(), book.given_up()), (vec![1, 4, 5, 6, 7], Index(9), 2));
+    assert!(book.was_slow_elsewhere(&id(8), ReplicaId(0)));
 }
 
 #[test]

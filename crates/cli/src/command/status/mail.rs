@@ -3,7 +3,7 @@
 use quorate_gateway::MailStatus;
 
 pub(super) fn lines(
-    MailStatus { waiting, oldest_seconds, sent, error }: &MailStatus,
+    MailStatus { waiting, oldest_seconds, given_up, sent, error }: &MailStatus,
 ) -> Vec<String> {
     let backlog = match waiting {
         0 => "none waits".to_owned(),
@@ -11,7 +11,10 @@ pub(super) fn lines(
     };
     let counts =
         Vec::from_iter(sent.iter().enumerate().map(|(id, count)| format!("r{id} {count}")));
-    let summary = format!("{backlog}; sent in five days: {}", counts.join(", "));
+    let mut summary = format!("{backlog}; sent in five days: {}", counts.join(", "));
+    if *given_up > 0 {
+        summary += &format!("; given up here: {given_up}");
+    }
     let failure =
         error.iter().map(|reply| format!("your relay's last failure: {reply} (mail-relay)"));
     [summary].into_iter().chain(failure).collect()

@@ -1,6 +1,9 @@
 //! Stores a [`MailBook`] in `DATA/mail/noted`, with one record per line, in hex.
 
-use quorate_replica::mail::{MailBook, MailRecord};
+use quorate_replica::mail::{
+    MailBook,
+    MailRecord::{self, Abandoned, Undeliverable, Unnoted},
+};
 use quorate_system::files::{ignore_not_found, write_private};
 use std::{
     fs::{self, File},
@@ -45,7 +48,7 @@ impl Journal {
         let Some(mut file) = self.file.take() else { return self.rewrite(book) };
         let records = book.take_unstored();
         file.write_all(lines(records.iter().copied())?.as_bytes())?;
-        let is_own = |record| matches!(record, MailRecord::Unnoted(_) | MailRecord::Abandoned(_));
+        let is_own = |record| matches!(record, Unnoted(_) | Abandoned(_) | Undeliverable(_));
         if records.into_iter().any(is_own) {
             file.sync_data()?;
         }

@@ -245,6 +245,7 @@ impl Office {
         MailStatus {
             waiting: self.paths.len() as u64,
             oldest_seconds: self.paths.keys().next().map_or(0, age),
+            given_up: sender.book.given_up() as u64,
             sent: config.committee().replicas().map(sent_by).collect(),
             error: self.error.clone(),
         }

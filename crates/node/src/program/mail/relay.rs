@@ -1,20 +1,19 @@
-//! Talks SMTP to this member's own mail server.
+//! Hands mail to this member's own mail server, and reports its replies.
 
-use super::office::Event;
+use super::{login, office::Event};
 use lettre::{
     Address,
     transport::smtp::{
         self,
-        authentication::{Credentials, Mechanism},
-        client::{AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters},
-        commands::{Data, Mail, Rcpt},
-        extension::{ClientId, Extension, MailBodyParameter, MailParameter},
+        client::AsyncSmtpConnection,
+        commands::{Data, Mail, Rcpt, Rset},
+        extension::{Extension, MailBodyParameter, MailParameter},
     },
 };
 use quorate_config::Config;
 use quorate_host::program::SpooledMail;
-use quorate_replica::mail::{MailId, MailSender, TransferOutcome};
-use std::{error::Error, fmt::Display, fs, iter, sync::Arc, time::Duration};
+use quorate_replica::mail::{MailId, MailSender, Reply, Step, TransferOutcome};
+use std::{error::Error as _, fmt::Display, iter, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long a relay may take for the login, and for an envelope.
@@ -41,9 +40,23 @@ impl RelayError {
     }
 }
 
-impl From<smtp::Error> for RelayError {
-    fn from(error: smtp::Error) -> Self {
-        Self { code: error.status().map(u16::from), ..Self::of(error) }
+/// The end of a transfer without success.
+struct Failure(TransferOutcome, RelayError);
+
+impl Failure {
+    fn at(step: Step, error: &smtp::Error) -> Self {
+        let code = error.status().map(u16::from);
+        let text = error.source().map(ToString::to_string).unwrap_or_default();
+        let outcome = TransferOutcome::of(step, code.map(|code| Reply::new(code, &text)));
+        Self(outcome, RelayError { code, ..RelayError::of(error) })
+    }
+
+    fn silence(step: Step) -> Self {
+        Self(TransferOutcome::of(step, None), RelayError::timed_out())
+    }
+
+    fn undeliverable(reason: impl Display) -> Self {
+        Self(TransferOutcome::Undeliverable, RelayError::of(reason))
     }
 }
 
@@ -55,99 +68,112 @@ pub(super) struct Outgoing {
 }
 
 /// A connection that is logged in.
-pub(super) struct Relay(AsyncSmtpConnection);
+pub(super) struct Relay {
+    smtp: AsyncSmtpConnection,
+    /// Whether the last mail was begun, and not accepted.
+    needs_reset: bool,
+}
 
 impl Relay {
     pub(super) async fn connect(config: &Config) -> Result<Self, RelayError> {
-        let connected = timeout(COMMAND_TIMEOUT, Self::try_connect(config)).await;
-        connected.map_err(|_elapsed| RelayError::timed_out())?.map_err(RelayError::of)
-    }
-
-    async fn try_connect(config: &Config) -> Result<Self, Box<dyn Error + Send + Sync>> {
-        let url = config.relay().ok_or("there is no relay")?;
-        let cacert = config.file().mail.cacert.as_ref().map(|path| config.folder().join(path));
-        let tls = || {
-            let mut builder = TlsParameters::builder(url.host.clone());
-            if let Some(path) = &cacert {
-                let pem = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-                builder = builder.certificate_store(CertificateStore::None);
-                builder = builder.add_root_certificate(Certificate::from_pem(&pem)?);
-            }
-            Ok::<_, Box<dyn Error + Send + Sync>>(builder.build()?)
-        };
-        // Relays refuse a name that is not qualified, such as the machine's.
-        let name = &config.file().name;
-        let name = ClientId::Domain(name.split(':').next().unwrap_or(name).to_owned());
-        let wrapper = url.begins_with_tls.then(tls).transpose()?;
-        let server = (url.host.as_str(), url.port);
-        let mut smtp =
-            AsyncSmtpConnection::connect_tokio1(server, None, &name, wrapper, None).await?;
-        if !url.begins_with_tls && (!url.is_local() || cacert.is_some()) {
-            smtp.starttls(tls()?, &name).await?;
-        }
-        if let Some(user) = &url.user {
-            let credentials = Credentials::new(user.clone(), config.relay_password()?);
-            smtp.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await?;
-        }
-        Ok(Self(smtp))
+        let connected = timeout(COMMAND_TIMEOUT, login::log_in(config)).await;
+        let smtp = connected.map_err(|_elapsed| RelayError::timed_out())?.map_err(RelayError::of)?;
+        Ok(Self { smtp, needs_reset: false })
     }
 
     pub(super) async fn quit(mut self) {
-        let _ = timeout(COMMAND_TIMEOUT, self.0.abort()).await;
+        let _ = timeout(COMMAND_TIMEOUT, self.smtp.abort()).await;
+    }
+
+    /// Returns the reply's code, unless that reports an error.
+    async fn ask(&mut self, step: Step, command: impl Display) -> Result<u16, Failure> {
+        let reply = self.smtp.command(command).await.map_err(|error| Failure::at(step, &error))?;
+        Ok(reply.code().into())
     }
 
     /// Sends everything before the mail itself, so the relay has delivered nothing.
-    async fn open(&mut self, mail: &SpooledMail, id: MailId) -> Result<(), RelayError> {
-        let parse = |text: &String| text.parse::<Address>().map_err(RelayError::of);
-        let recipient = mail.recipients.iter().find(|(own, _address)| *own == id);
-        let (_id, recipient) = recipient.ok_or_else(|| RelayError::of("it has no recipient"))?;
-        let sender = (!mail.sender.is_empty()).then(|| parse(&mail.sender)).transpose()?;
+    async fn open(&mut self, mail: &SpooledMail, recipient: &str) -> Result<(), Failure> {
+        let recipient = with_ascii_domain(recipient)?;
+        let sender = (!mail.sender.is_empty()).then(|| with_ascii_domain(&mail.sender));
+        let sender = sender.transpose()?;
+        let offers = |extension| self.smtp.server_info().supports_feature(extension);
         let mut parameters = Vec::new();
-        if !mail.sender.is_ascii() || !recipient.is_ascii() {
+        if sender.iter().chain([&recipient]).any(|address| !address.user().is_ascii()) {
+            if !offers(Extension::SmtpUtfEight) {
+                return Err(Failure::undeliverable("an address needs SMTPUTF8, which it lacks"));
+            }
             parameters.push(MailParameter::SmtpUtfEight);
         }
-        if !mail.body.is_ascii() && self.0.server_info().supports_feature(Extension::EightBitMime) {
+        if !mail.body.is_ascii() && offers(Extension::EightBitMime) {
             parameters.push(MailParameter::Body(MailBodyParameter::EightBitMime));
         }
-        self.0.command(Mail::new(sender, parameters)).await?;
-        self.0.command(Rcpt::new(parse(recipient)?, Vec::new())).await?;
+        if std::mem::replace(&mut self.needs_reset, true) {
+            let close = |Failure(_outcome, error)| Failure(TransferOutcome::Busy, error);
+            self.ask(Step::Command, Rset).await.map_err(close)?;
+        }
+        self.ask(Step::Command, Mail::new(sender, parameters)).await?;
+        self.ask(Step::Recipient, Rcpt::new(recipient, Vec::new())).await?;
         // Any other server would take the text for commands.
-        let is_ready = self.0.command(Data).await?.has_code(354);
-        if is_ready { Ok(()) } else { Err(RelayError::of("the relay's reply to DATA is not 354")) }
+        match self.ask(Step::Command, Data).await? {
+            354 => Ok(()),
+            code => Err(unexpected(Step::Command, code)),
+        }
+    }
+
+    async fn send(&mut self, Outgoing { id, mail }: Outgoing) -> Result<(), Failure> {
+        let deadline = Instant::now() + MailSender::TRANSFER_TIME;
+        let recipient = mail.iter().flat_map(|mail| &mail.recipients).find(|(own, _)| *own == id);
+        let Some((mail, (_id, recipient))) = mail.as_ref().zip(recipient) else {
+            let error = RelayError::of("its file cannot be read");
+            return Err(Failure(TransferOutcome::Refused, error));
+        };
+        let opened = timeout(COMMAND_TIMEOUT, self.open(mail, recipient)).await;
+        opened.map_err(|_elapsed| Failure::silence(Step::Command))??;
+        // Before the last line, the relay cannot have delivered anything.
+        let mut step = Step::Command;
+        let last = iter::from_fn(|| {
+            step = Step::End;
+            None
+        });
+        let parts = iter::once(with_proper_line_ends(&mail.body)).chain(last);
+        let ended = timeout_at(deadline, self.smtp.message_iter(parts)).await;
+        let ended = ended.map_err(|_elapsed| Failure::silence(step))?;
+        match unexpected(step, ended.map_err(|error| Failure::at(step, &error))?.code().into()) {
+            Failure(TransferOutcome::Sent, _) => self.needs_reset = false,
+            failure => return Err(failure),
+        }
+        Ok(())
     }
 }
 
-/// Returns the connection only after a success.
-pub(super) async fn transfer(
-    relay: Option<Relay>,
-    Outgoing { id, mail }: Outgoing,
-) -> (Event, Option<Relay>) {
-    let deadline = Instant::now() + MailSender::TRANSFER_TIME;
-    let failed = |outcome, error| (Event::Transferred(id, outcome, Some(error)), None);
-    let (Some(mut relay), Some(mail)) = (relay, mail) else {
-        return failed(TransferOutcome::Refused, RelayError::of("its file cannot be read"));
+/// Judges a reply that reports no error.
+fn unexpected(step: Step, code: u16) -> Failure {
+    let error = RelayError::of(format!("the relay has given the unexpected reply {code}"));
+    Failure(TransferOutcome::of(step, Some(Reply::new(code, ""))), error)
+}
+
+/// Many relays lack SMTPUTF8, and a domain does not need it.
+fn with_ascii_domain(text: &str) -> Result<Address, Failure> {
+    let address: Address = text.parse().map_err(Failure::undeliverable)?;
+    if address.domain().is_ascii() {
+        return Ok(address);
+    }
+    let domain = idna::domain_to_ascii(address.domain()).map_err(Failure::undeliverable)?;
+    Address::new(address.user(), domain).map_err(Failure::undeliverable)
+}
+
+/// Returns the connection too, if the next mail can use it.
+pub(super) async fn transfer(mut relay: Option<Relay>, mail: Outgoing) -> (Event, Option<Relay>) {
+    let id = mail.id;
+    let sent = match &mut relay {
+        Some(relay) => relay.send(mail).await,
+        None => Err(Failure(TransferOutcome::Busy, RelayError::of("the connection is closed"))),
     };
-    let opened = timeout(COMMAND_TIMEOUT, relay.open(&mail, id)).await;
-    if let Err(error) = opened.unwrap_or_else(|_elapsed| Err(RelayError::timed_out())) {
-        return failed(TransferOutcome::Refused, error);
-    }
-    // Before the last line, the relay cannot have delivered anything.
-    let mut is_written = false;
-    let last = iter::from_fn(|| {
-        is_written = true;
-        None
-    });
-    let parts = iter::once(with_proper_line_ends(&mail.body)).chain(last);
-    let ended = timeout_at(deadline, relay.0.message_iter(parts)).await;
-    let unanswered = if is_written { TransferOutcome::Unknown } else { TransferOutcome::Refused };
-    match ended {
-        Ok(Ok(_reply)) => (Event::Transferred(id, TransferOutcome::Sent, None), Some(relay)),
-        Ok(Err(error)) if error.status().is_some() => {
-            failed(TransferOutcome::Refused, error.into())
-        }
-        Ok(Err(error)) => failed(unanswered, error.into()),
-        Err(_elapsed) => failed(unanswered, RelayError::timed_out()),
-    }
+    let (outcome, error) = match sent {
+        Ok(()) => (TransferOutcome::Sent, None),
+        Err(Failure(outcome, error)) => (outcome, Some(error)),
+    };
+    (Event::Transferred(id, outcome, error), relay.filter(|_relay| outcome.keeps_connection()))
 }
 
 /// With a bare CR or LF, a user's text could end the mail at some relays, and begin another.
