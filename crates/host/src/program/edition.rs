@@ -688,6 +688,17 @@ table! {
     /// hash covers its bytes, and a folder's the Borsh list of its names. An entry whose hash is
     /// new gets the start's time. Before, all had the time 0.
     dates_mounted_files: Images(6),
+
+    /// Whether a connection to the address of `--mail` must speak only SMTP.
+    ///
+    /// **`MAIL` after an unknown command, which is no empty line.** It gets 554. Before, the text of
+    /// a webhook's request could send a mail.
+    refuses_stray_mail: Edition(6),
+
+    /// Whether a further image's mail belongs to the call at which its long job has begun.
+    ///
+    /// No program notices that, but all members must give a mail the same ID.
+    names_mail_by_job: Edition(6),
 }
 
 impl Behaviour {

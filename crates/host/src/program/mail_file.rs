@@ -22,6 +22,8 @@ pub(super) struct WrittenMail {
     pub(super) sender: String,
     pub(super) recipients: Vec<String>,
     pub(super) body: Vec<u8>,
+    /// Whether its image is not the one that gets the requests.
+    pub(super) is_further: bool,
 }
 
 #[derive(Debug)]

@@ -25,7 +25,7 @@ const EXTENSION: &str = "mail";
 /// A mail with its envelope.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct SpooledMail {
-    /// The entry whose call has written it.
+    /// No earlier entry has given an ID to this mail, or to a later one.
     pub entry: Index,
     /// It may be empty.
     pub sender: String,

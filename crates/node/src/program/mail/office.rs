@@ -58,6 +58,8 @@ pub(super) struct Office {
     last: Option<(Arc<Path>, Arc<SpooledMail>)>,
     /// How many mails the instance had added when the spool was last listed.
     listed: Option<u64>,
+    /// The earliest entry of any file so far.
+    first: Option<Index>,
     lifetime: Duration,
     error: Option<String>,
     began: Instant,
@@ -77,6 +79,7 @@ impl Office {
             paths: BTreeMap::new(),
             last: None,
             listed: None,
+            first: None,
             lifetime: erasure.map_or(LIFETIME, |erasure| erasure.min(LIFETIME)),
             error: None,
             began: Instant::now(),
@@ -156,7 +159,7 @@ impl Office {
             self.add_new_files(sender)?;
             self.listed = Some(added);
         }
-        let has_read_all = read_notes(&mut sender.book, &node.config, log);
+        let has_read_all = read_notes(&mut sender.book, self.first, &node.config, log);
         if now >= self.sweep_at {
             self.sweep(sender)?;
             node.mail.publish(self.status(sender, &node.config));
@@ -182,7 +185,6 @@ impl Office {
     }
 
     fn add_new_files(&mut self, sender: &mut MailSender) -> io::Result<()> {
-        let mut first = None;
         for path in self.spool.list()? {
             if self.files.contains_key(path.as_path()) {
                 continue;
@@ -197,10 +199,9 @@ impl Office {
             };
             let recipients = mail.iter().flat_map(|mail| &mail.recipients);
             let mut ids = Vec::from_iter(recipients.map(|(id, _address)| *id));
-            let written = mail.as_ref().zip(ids.first()).map(|(mail, id)| (mail.entry, id.time));
-            first = first.into_iter().chain(written).min();
+            self.first = self.first.into_iter().chain(mail.as_ref().map(|mail| mail.entry)).min();
             ids.retain(|id| !self.has_expired(id));
-            if ids.is_empty() && written.is_some() {
+            if ids.is_empty() && mail.is_some() {
                 info!(file = ?path.file_name(), "the program has written an expired mail");
             }
             let path = Arc::<Path>::from(path);
@@ -209,11 +210,6 @@ impl Office {
                 self.paths.insert(*id, path.clone());
             }
             self.files.insert(path, ids);
-        }
-        // No earlier note concerns this member's first mail.
-        if let (Some((entry, time)), Index(0)) = (first, sender.book.next()) {
-            sender.book.add(MailRecord::Horizon(time));
-            sender.book.add(MailRecord::Read(entry));
         }
         Ok(())
     }
@@ -282,8 +278,21 @@ fn newest_time(log: &PublishedLog) -> io::Result<UnixMillis> {
 }
 
 /// Reads new entries, once there has been any mail. Returns whether it has reached the log's end.
-fn read_notes(book: &mut MailBook, config: &Config, log: &PublishedLog) -> io::Result<bool> {
+fn read_notes(
+    book: &mut MailBook,
+    first: Option<Index>,
+    config: &Config,
+    log: &PublishedLog,
+) -> io::Result<bool> {
     let end = Index(log.size());
+    // No earlier note concerns this member's first mail.
+    if let Some(first) = first.filter(|first| book.next() == Index(0) && *first < end)
+        && let Some(item) = log.items(first).next()
+    {
+        let (_entry, item) = item.map_err(|refusal| io::Error::other(refusal.detail))?;
+        book.add(MailRecord::Horizon(time_of(&item)?));
+        book.add(MailRecord::Read(first));
+    }
     if book.next() == Index(0) || book.next() >= end {
         return Ok(true);
     }

@@ -32,7 +32,7 @@ pub(in crate::program::sandbox) fn run(
     plan: NetworkPlan,
     mail_file: Option<&Path>,
 ) -> io::Result<Infallible> {
-    let sink = mail_file.map(MailFile::open).transpose()?.map(MailSink::new);
+    let mail_file = mail_file.map(MailFile::open).transpose()?;
     let network = match Namespaces::create(&plan).and_then(|made| confine().and(Ok(made))) {
         Ok(network) => network,
         Err(error) => {
@@ -41,10 +41,12 @@ pub(in crate::program::sandbox) fn run(
         }
     };
     report(&network)?;
-    let mut names = NameServer::new(match plan {
+    let subnet = match plan {
         NetworkPlan::Own(subnet) => subnet,
         NetworkPlan::Shared { .. } => Subnet::default(),
-    });
+    };
+    let sink = mail_file.map(|file| MailSink::new(file, subnet.behaviour));
+    let mut names = NameServer::new(subnet);
     let channel = stdin();
     let servers = Vec::from_iter(network.images.iter().flat_map(|image| &image.name_server));
     let listeners = Vec::from_iter(network.images.iter().flat_map(|image| &image.mail_listeners));
@@ -55,7 +57,9 @@ pub(in crate::program::sandbox) fn run(
         while poll(&mut sources, PollTimeout::NONE) == Err(nix::Error::EINTR) {}
         servers.iter().for_each(|socket| names.serve_one(socket));
         if let Some(sink) = &sink {
-            listeners.iter().try_for_each(|listener| sink.accept_one(listener))?;
+            for (position, image) in network.images.iter().enumerate() {
+                image.mail_listeners.iter().try_for_each(|it| sink.accept_one(it, position > 0))?;
+            }
         }
         match channel::receive(&channel) {
             Ok((family, _none)) => send_sockets(family)?,

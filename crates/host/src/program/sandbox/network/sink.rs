@@ -9,9 +9,11 @@
 //!   127.0.0.12, in DNS and in the last line of `/etc/hosts`.
 //! - **Its replies.** They are constants. It offers `SIZE`, `8BITMIME`, `SMTPUTF8` and
 //!   `AUTH PLAIN LOGIN`, and has no timeout.
+//! - **Another protocol.** From edition 6 on, each `MAIL` after an unknown command gets 554.
 
 use crate::program::{
     Notice,
+    edition::Behaviour,
     mail_file::{MailFile, WrittenMail},
     notices::print_line,
 };
@@ -39,29 +41,33 @@ const TOO_LARGE: &str = "552 A mail may have at most 32 MiB";
 const BAD_ADDRESS: &str = "553 That is not a valid address";
 const NO_TLS: &str = "502 Turn TLS off: this connection does not leave the instance";
 const OUT_OF_ORDER: &str = "503 Send MAIL, RCPT and DATA in that order";
+const OTHER_PROTOCOL: &str = "554 This connection has sent a line that is not SMTP";
 
-pub(super) struct MailSink(Arc<Mutex<MailFile>>);
+pub(super) struct MailSink {
+    file: Arc<Mutex<MailFile>>,
+    is_strict: bool,
+}
 
 impl MailSink {
-    pub(super) fn new(file: MailFile) -> Self {
-        Self(Arc::new(Mutex::new(file)))
+    pub(super) fn new(file: MailFile, behaviour: Behaviour) -> Self {
+        Self { file: Arc::new(Mutex::new(file)), is_strict: behaviour.refuses_stray_mail }
     }
 
-    /// Serves the next connection, if there is one.
-    pub(super) fn accept_one(&self, listener: &TcpListener) -> io::Result<()> {
+    /// Serves the next connection of an image, if there is one.
+    pub(super) fn accept_one(&self, listener: &TcpListener, is_further: bool) -> io::Result<()> {
         let mut stream = match listener.accept() {
             Ok((stream, _peer)) => stream,
             Err(error) if is_harmless(&error) => return Ok(()),
             Err(error) => return Err(error),
         };
-        if Arc::strong_count(&self.0) > CONNECTIONS_MAX {
+        if Arc::strong_count(&self.file) > CONNECTIONS_MAX {
             // The client may be gone.
             let _ = stream.write_all(b"421 Too many connections\r\n");
             return Ok(());
         }
-        let file = Arc::clone(&self.0);
+        let (file, is_strict) = (Arc::clone(&self.file), self.is_strict);
         let store = move |mail: WrittenMail| {
-            if let Err(error) = locked(&file).append(&mail) {
+            if let Err(error) = locked(&file).append(&WrittenMail { is_further, ..mail }) {
                 // An error reply would split this instance from the others.
                 print_line(&format!("a mail cannot be stored: {error}"));
                 exit(1);
@@ -69,7 +75,7 @@ impl MailSink {
         };
         let serve = move || {
             stream.set_nodelay(true)?;
-            Session::new(BufReader::new(&stream), &stream).serve(store)
+            Session::new(BufReader::new(&stream), &stream).serve(is_strict, store)
         };
         thread::Builder::new().spawn(serve).map(drop)
     }
@@ -108,16 +114,21 @@ impl<R: BufRead, W: Write> Session<R, W> {
     }
 
     /// Ends with the connection.
-    fn serve(&mut self, mut store: impl FnMut(WrittenMail)) -> io::Result<()> {
+    fn serve(&mut self, is_strict: bool, mut store: impl FnMut(WrittenMail)) -> io::Result<()> {
         self.reply(GREETING)?;
         if self.input.fill_buf()?.first() == Some(&TLS_RECORD) {
             return self.reply(refuse_tls());
         }
+        // A webhook's request can hold a user's commands. Closing the connection would give only
+        // some instances a reset.
+        let mut is_stray = false;
         loop {
             let line = self.read_line()?;
             // The parser would refuse some names that clients give themselves.
             let verb = line.get(..4).unwrap_or_default().to_ascii_uppercase();
-            let reply = match (&verb[..], Request::parse(&mut line.iter())) {
+            let request = Request::parse(&mut line.iter());
+            is_stray |= is_strict && is_other_protocol(&line, &verb, &request);
+            let reply = match (&verb[..], request) {
                 (b"EHLO", _) => {
                     self.mail = None;
                     &format!(
@@ -135,6 +146,7 @@ impl<R: BufRead, W: Write> Session<R, W> {
                 (_, Ok(Request::Auth { mechanism, initial_response })) => {
                     self.log_in(mechanism, initial_response.is_empty())?
                 }
+                (_, Ok(Request::Mail { .. })) if is_stray => OTHER_PROTOCOL,
                 (_, Ok(Request::Mail { from })) => self.begin(&from.address, from.size),
                 (_, Ok(Request::Rcpt { to })) => self.add_recipient(&to.address),
                 (_, Ok(Request::Data)) => self.receive(&mut store)?,
@@ -218,9 +230,26 @@ impl<R: BufRead, W: Write> Session<R, W> {
         if is_too_large {
             return Ok(TOO_LARGE);
         }
+        remove_doubled_dots(&mut mail.body);
         store(mail);
         Ok(OK)
     }
+}
+
+/// Some clients send an empty line after a mail. A header's name never parses as a command.
+fn is_other_protocol<T>(line: &[u8], verb: &[u8], request: &Result<T, Error>) -> bool {
+    let is_exempt = line.trim_ascii().is_empty() || verb == b"EHLO" || verb == b"HELO";
+    matches!(request, Err(Error::UnknownCommand)) && !is_exempt
+}
+
+/// Clients that send bare line feeds double a dot after each, but none ends a mail there.
+fn remove_doubled_dots(body: &mut Vec<u8>) {
+    let mut before = [0; 3];
+    body.retain(|&byte| {
+        let is_doubled = byte == b'.' && before[0] != b'\r' && before[1..] == *b"\n.";
+        before = [before[1], before[2], byte];
+        !is_doubled
+    });
 }
 
 fn refuse_tls() -> &'static str {
@@ -240,7 +269,7 @@ mod tests {
         let mut output = Vec::new();
         let mut mails = Vec::new();
         let input = BufReader::with_capacity(chunk_bytes, input.as_bytes());
-        let _ = Session::new(input, &mut output).serve(|mail| mails.push(mail));
+        let _ = Session::new(input, &mut output).serve(true, |mail| mails.push(mail));
         let output = String::from_utf8(output).unwrap();
         let codes = output.lines().skip(1).filter_map(|line| Some(line.split_once(' ')?.0));
         (Vec::from_iter(codes.filter(|code| code.len() == 3)).join(" "), mails)
@@ -262,6 +291,19 @@ mod tests {
     }
 
     #[test]
+    fn a_request_of_another_protocol_sends_no_mail_from_edition_6_on() {
+        let text = format!("\r\nRSET\r\nEHLO shop\r\n{ENVELOPE}text\r\n.\r\n");
+        assert_eq!(talk(&text, 9).1.len(), 1);
+        for head in ["POST / HTTP/1.1", "NOOP / HTTP/1.1\r\nHost: mail:25", "*1\r\n$4"] {
+            let input = format!("{head}\r\n{text}");
+            assert_eq!(talk(&input, 9).1, [], "{head}");
+            let mut count = 0;
+            let _ = Session::new(input.as_bytes(), io::sink()).serve(false, |_mail| count += 1);
+            assert_eq!(count, 1);
+        }
+    }
+
+    #[test]
     fn a_mail_past_a_limit_is_refused_and_the_next_one_is_taken() {
         let mail = |bytes: usize| format!("{ENVELOPE}{}\r\n.\r\n", "x".repeat(bytes - 2));
         let (codes, mails) = talk(&(mail(MAIL_BYTES_MAX + 1) + &mail(MAIL_BYTES_MAX)), 8 << 10);
@@ -280,10 +322,10 @@ mod tests {
             chunk_bytes in 1..40_usize,
         ) {
             let text = parts.concat() + "\r\n";
-            let stuffed = format!("\r\n{text}").replace("\r\n.", "\r\n..");
+            let stuffed = format!("\r\n{text}").replace("\n.", "\n..");
             let (codes, mails) = talk(&format!("{ENVELOPE}{}.\r\n", &stuffed[2..]), chunk_bytes);
             let recipients = vec!["a@b.example".to_owned()];
-            let expected = WrittenMail { sender: String::new(), recipients, body: text.into() };
+            let expected = WrittenMail { recipients, body: text.into(), ..WrittenMail::default() };
             prop_assert_eq!((&*codes, mails), ("250 250 354 250", vec![expected]));
         }
     }
