@@ -97,6 +97,7 @@ TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/packs.py bench/programs/data
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/network.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide
+    tests/compose tests/mail/postfix.py
     tests/dumps bench/mail.py bench/programs/mailer.py bench/users.py bench/interfaces.py
     bench/programs/pages.py bench/operations.py bench/programs/journal.py
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py

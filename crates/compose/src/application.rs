@@ -76,7 +76,7 @@ impl Application {
         }
         let project = Project::read(first, later, env_file, caller.shell());
         let mut project = project.map_err(Error::Problems)?;
-        let draft = Draft::of(&mut project, first, caller)?;
+        let draft = Draft::of(&mut project, caller)?;
         let sources =
             draft.services.values().filter_map(|it| Some((it.name(), it.image.as_ref()?)));
         let images = images::read_all(sources.collect(), caller)?;
@@ -106,6 +106,7 @@ impl Application {
         let workers = find_workers(&draft, &images);
         let mut named_ports = BTreeMap::new();
         for (name, service) in &mut draft.services {
+            check_folders_and_zone(service, &images[name], report);
             add_declared_volumes(service, &images[name], report);
             let listed =
                 BTreeSet::from_iter(service.published.iter().chain(&service.exposed).copied());
@@ -195,6 +196,30 @@ fn find_workers(draft: &Draft, images: &BTreeMap<String, Image>) -> BTreeSet<Str
             || is_twin(service) && waiting.all(is_twin)
     };
     draft.services.values().filter(is_worker).map(|service| service.name().clone()).collect()
+}
+
+/// Checks the mounts and the variable whose meaning depends on the image.
+fn check_folders_and_zone(service: &DraftService, image: &Image, report: &Report) {
+    let declared = image.all_declared();
+    for (target, problem) in &service.doubtful_folders {
+        let overlaps =
+            |it: &String| Path::new(it).starts_with(target) || Path::new(target).starts_with(it);
+        if declared.iter().any(overlaps) {
+            report.add(problem.clone());
+        }
+    }
+    let zone = service.settings.variables.get("TZ").map(|zone| zone.trim_start_matches(':'));
+    // A rule such as `CET-1CEST,M3.5.0,M10.5.0/3` needs no file, and neither does UTC.
+    let names_file =
+        |zone: &&str| zone.contains('/') && !zone.contains(',') && !zone.ends_with("UTC");
+    if let Some(file) = zone.filter(names_file).map(|it| Path::new("/usr/share/zoneinfo").join(it))
+        && image.lacks(&file.to_string_lossy())
+        && !service.settings.mounts.keys().any(|target| file.starts_with(target))
+    {
+        let sentence = "these images lack the file for their TZ, so most programs use UTC; install \
+                        tzdata, or drop TZ and mount a copy of that file at /etc/localtime";
+        report.note(sentence, service.name());
+    }
 }
 
 /// Gives a service a volume at each path that its image declares, unless a mount covers that.

@@ -9,13 +9,10 @@ use crate::{
     service::{DraftService, host_name},
     sources::ProjectFolder,
     users,
-    variables::Variables,
+    variables::{PROJECT_NAME, Variables},
 };
 use quorate_host::program::{FileTree, FurtherImage};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 const SERVICES_MAX: usize = FurtherImage::COUNT_MAX + 1;
 
@@ -31,13 +28,15 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub(crate) fn of(
-        project: &mut Project,
-        first: &Path,
-        caller: &dyn Caller,
-    ) -> Result<Self, Error> {
+    pub(crate) fn of(project: &mut Project, caller: &dyn Caller) -> Result<Self, Error> {
         let report = Report::default();
-        let draft = Self::read(&report.item(&project.root), first, &mut project.variables, caller);
+        let top = report.item(&project.root);
+        let draft = Self::read(&top, &project.folder, &mut project.variables, caller);
+        if project.variables.lacks_name {
+            top.refuse(format!(
+                "{PROJECT_NAME} would be the name of each operator's folder; add `name` at the top"
+            ));
+        }
         for name in &project.variables.taken_from_shell {
             report.note("these variables of the shell enter the version", name);
         }
@@ -53,26 +52,28 @@ impl Draft {
         report.finish(caller).and(Ok(draft))
     }
 
-    fn read(top: &Item<'_>, first: &Path, variables: &mut Variables, caller: &dyn Caller) -> Self {
+    fn read(
+        top: &Item<'_>,
+        folder: &ProjectFolder,
+        variables: &mut Variables,
+        caller: &dyn Caller,
+    ) -> Self {
         top.check_keys("services volumes configs secrets networks name version x-quorate");
-        let name = variables.setting("COMPOSE_PROJECT_NAME").map(String::as_str);
-        let folder =
-            ProjectFolder::of(first, variables.setting("HOME"), name.or(top.text_of("name")));
         let active = find_active(top, variables);
         let mut services = BTreeMap::new();
         let mut asked = Vec::new();
         for (name, item) in &active {
-            services.insert(name.clone(), DraftService::read(name, item, &folder, variables));
-            asked.push(AskedMounts::read(name, [top, item], &folder, variables));
+            services.insert(name.clone(), DraftService::read(name, item, folder, variables));
+            asked.push(AskedMounts::read(name, [top, item], folder, variables));
         }
         for (name, item) in &active {
             add_dependencies(name, item, &mut services);
         }
         check_aliases(&services, top.report);
         let needs_no_volume = asked.iter().any(|mounts| mounts.needs_no_volume);
-        let mut resolver = Resolver::new(&folder, &asked);
+        let mut resolver = Resolver::new(folder, &asked);
         for ((service, item), asked) in services.values_mut().zip(active.values()).zip(asked) {
-            resolver.resolve(asked, &mut service.settings);
+            resolver.resolve(asked, service);
             item.accept(service.settings.check());
         }
         if let Err(cycle) = order(&services, |_service| ()) {
@@ -92,9 +93,10 @@ impl Draft {
 
 /// Returns the services without `profiles`, and those that `COMPOSE_PROFILES` activates.
 fn find_active<'a>(top: &Item<'a>, variables: &mut Variables) -> BTreeMap<String, Item<'a>> {
-    let chosen = variables.get("COMPOSE_PROFILES").cloned().unwrap_or_default();
+    let chosen = top.accept(variables.get("COMPOSE_PROFILES")).flatten().unwrap_or_default();
+    let chosen = BTreeSet::from_iter(chosen.split(',').map(str::trim));
     let is_chosen = |profile: &Item<'_>| {
-        chosen.split(',').map(str::trim).any(|it| it == "*" || Some(it) == profile.text())
+        chosen.contains("*") || profile.text().is_some_and(|name| chosen.contains(name))
     };
     let mut active = BTreeMap::new();
     for (name, item) in top.entries_of("services") {
@@ -114,7 +116,7 @@ fn find_active<'a>(top: &Item<'a>, variables: &mut Variables) -> BTreeMap<String
         ));
     }
     // Even a file that is refused must not take long.
-    active.into_iter().take(4 * SERVICES_MAX).collect()
+    active.into_iter().take(2 * SERVICES_MAX).collect()
 }
 
 fn add_dependencies(name: &str, item: &Item<'_>, services: &mut BTreeMap<String, DraftService>) {

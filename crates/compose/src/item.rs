@@ -5,12 +5,15 @@ use crate::{
     tree::{Node, Problem, Value, key_below},
 };
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
 };
 
 /// A file with more has another fault, such as being no Compose file.
-const PROBLEMS_MAX: usize = 100;
+pub(crate) const PROBLEMS_MAX: usize = 100;
+
+/// How often values may be looked at. Many keys can refer to one large value.
+const VISITS_MAX: usize = 400_000;
 
 /// All problems and notes so far.
 #[derive(Default)]
@@ -18,6 +21,7 @@ pub(crate) struct Report {
     problems: RefCell<Vec<Problem>>,
     /// Each sentence, with what it holds for.
     notes: RefCell<BTreeMap<&'static str, BTreeSet<String>>>,
+    visits: Cell<usize>,
 }
 
 impl Report {
@@ -30,6 +34,15 @@ impl Report {
         if problems.len() < PROBLEMS_MAX && !problems.contains(&problem) {
             problems.push(problem);
         }
+    }
+
+    pub(crate) fn add_all(&self, other: Self) {
+        other.problems.into_inner().into_iter().for_each(|problem| self.add(problem));
+    }
+
+    /// Whether it takes no further problems, so that reading on is of no use.
+    pub(crate) fn is_full(&self) -> bool {
+        self.count() >= PROBLEMS_MAX
     }
 
     pub(crate) fn note(&self, sentence: &'static str, subject: impl ToString) {
@@ -51,9 +64,13 @@ impl Report {
     }
 
     pub(crate) fn into_problems(self) -> Result<(), Error> {
+        self.sorted_problems().map_err(Error::Problems)
+    }
+
+    pub(crate) fn sorted_problems(self) -> Result<(), Vec<Problem>> {
         let mut problems = self.problems.into_inner();
         problems.sort_by_key(|problem| (problem.place.file.clone(), problem.place.line));
-        if problems.is_empty() { Ok(()) } else { Err(Error::Problems(problems)) }
+        if problems.is_empty() { Ok(()) } else { Err(problems) }
     }
 }
 
@@ -98,10 +115,22 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// Returns whether so many more values may be looked at.
+    fn visit(&self, count: usize) -> bool {
+        let before = self.report.visits.replace(self.report.visits.get() + count);
+        if (before..before + count).contains(&VISITS_MAX) {
+            self.refuse("with all that its keys refer to, there are over 400,000 values");
+        }
+        before + count <= VISITS_MAX && !self.report.is_full()
+    }
+
     /// Returns the children of a mapping.
     pub(crate) fn entries(&self) -> Vec<(&'a str, Self)> {
         if !self.is_empty() && !matches!(self.node.value, Value::Map(_)) {
             self.refuse("expected keys with values");
+        }
+        if !matches!(&self.node.value, Value::Map(children) if self.visit(children.len())) {
+            return Vec::new();
         }
         self.node.children().map(|(name, node)| (name.as_str(), self.child(name, node))).collect()
     }
@@ -118,7 +147,8 @@ impl<'a> Item<'a> {
             list.refuse("expected a list");
             return Vec::new();
         };
-        items.iter().map(|node| Self { node, ..list.clone() }).collect()
+        let count = if list.visit(items.len()) { items.len() } else { 0 };
+        items[..count].iter().map(|node| Self { node, ..list.clone() }).collect()
     }
 
     pub(crate) fn text(&self) -> Option<&'a str> {

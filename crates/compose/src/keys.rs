@@ -10,7 +10,7 @@ pub(crate) const OWN: &str = "x-quorate";
 
 pub(crate) const HONOURED: &str = "image pull_policy command entrypoint environment env_file user \
     working_dir stop_signal ports expose depends_on links hostname container_name networks volumes \
-    tmpfs configs secrets profiles restart";
+    tmpfs configs secrets profiles restart extends";
 
 pub(crate) const IGNORED: &str = "logging label* annotations attach develop tty stdin_open \
     init read_only stop_grace_period cap_drop group_add dns*";
@@ -46,7 +46,9 @@ pub(crate) fn is_listed(list: &str, name: &str) -> bool {
 }
 
 fn is_similar(known: &str, name: &str) -> bool {
-    strsim::damerau_levenshtein(known, &name.to_ascii_lowercase()) <= 1 + known.len() / 6
+    let most = 1 + known.len() / 6;
+    known.len().abs_diff(name.len()) <= most
+        && strsim::damerau_levenshtein(known, &name.to_ascii_lowercase()) <= most
 }
 
 fn reason_for(name: &str, known: &str) -> String {
@@ -54,9 +56,6 @@ fn reason_for(name: &str, known: &str) -> String {
         return format!("no such key is known; did you mean `{meant}`?");
     }
     match name {
-        "extends" | "include" => {
-            "it is not supported; pass the output of `docker compose config` instead".to_owned()
-        }
         "volumes_from" => "it is not supported; mount a named volume in both services".to_owned(),
         "ipv4_address" | "ipv6_address" => {
             format!("addresses are assigned, so use the service's name; {REMOVE}")
@@ -73,7 +72,11 @@ impl Item<'_> {
         for (name, child) in self.entries() {
             // A misspelt `x-quorate` would lose its settings.
             let is_extension = name.starts_with("x-") && !is_similar(OWN, name);
-            if !is_listed(known, name) && !is_extension && !child.is_empty() {
+            if !is_listed(known, name)
+                && !is_extension
+                && !child.is_empty()
+                && !self.report.is_full()
+            {
                 child.refuse(reason_for(name, known));
             }
         }

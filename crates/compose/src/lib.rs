@@ -10,24 +10,31 @@
 //! | `findings` | merges and writes the doctor's file |
 //! | `draft` | chooses the active services, and the one that gets the requests |
 //! | `service`, `mounts`, `sources` | translate one service, its mounts, and the files in those |
+//! | `environment`, `command` | give a service its variables; split its command |
 //! | `users` | reads the organisations that sign for their people |
 //! | `keys`, `item` | say which keys are known, and collect problems and notes |
 //! | `images`, `registry`, `reference` | find an image by its name, and keep a copy |
-//! | `project` | takes each file through the steps below |
+//! | `project`, `loader` | take each file through the steps below; resolve `include` and `extends` |
+//! | `budget` | limits what all files expand to |
 //! | `yaml` | builds a file's tree, with aliases resolved |
-//! | `variables` | knows the shell's variables and those of `.env` |
+//! | `variables`, `env_file` | know the shell's variables and those of `.env`; read such a file |
 //! | `interpolation` | replaces `${NAME}` in a text |
 //! | `long_syntax` | writes each short form out |
 //! | `merge` | lays one file over another |
 //! | `tree` | holds the result, and says where a problem is |
 
 mod application;
+mod budget;
+mod command;
 mod draft;
+mod env_file;
+mod environment;
 mod findings;
 mod images;
 mod interpolation;
 mod item;
 mod keys;
+mod loader;
 mod long_syntax;
 mod merge;
 mod mounts;

@@ -23,7 +23,7 @@ pub(crate) fn lay_over(base: &mut Node, later: Node, keys: &[&str]) {
             merge_children(&mut children, later_children, keys);
             *base = Node::new(later.place, Value::Map(children));
         }
-        (_, value) => *base = Node::new(later.place, value),
+        (_, value) => *base = Node { is_plain: later.is_plain, ..Node::new(later.place, value) },
     }
 }
 
@@ -45,7 +45,7 @@ fn merge_children(
 
 /// A mount replaces an earlier one with the same target.
 fn append(items: &mut Vec<Node>, later: Vec<Node>, keys: &[&str]) {
-    if let ["services", _, kind @ ("volumes" | "secrets" | "configs")] = keys {
+    if let ["services", _, kind @ ("volumes" | "secrets" | "configs" | "tmpfs")] = keys {
         let target = |item: &Node| target_of(item, kind);
         let replaced = BTreeSet::from_iter(later.iter().filter_map(target));
         items.retain(|item| !target(item).is_some_and(|it| replaced.contains(&it)));
@@ -54,7 +54,10 @@ fn append(items: &mut Vec<Node>, later: Vec<Node>, keys: &[&str]) {
 }
 
 fn target_of(mount: &Node, kind: &str) -> Option<String> {
-    let name = mount.get("target").or_else(|| mount.get("source"))?.text()?;
+    let name = match kind {
+        "tmpfs" => mount.text()?.split(':').next()?,
+        _ => mount.get("target").or_else(|| mount.get("source"))?.text()?,
+    };
     let folder = match kind {
         _ if name.starts_with('/') => "",
         "secrets" => "/run/secrets/",

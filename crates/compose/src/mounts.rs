@@ -1,12 +1,14 @@
 //! Decides what each of the services' volumes, mounts, configs and secrets becomes.
 
 use crate::{
+    budget::Size,
     item::Item,
     keys::{OWN, is_listed},
+    service::DraftService,
     sources::{Content, MountedFiles, ProjectFolder, shown},
     variables::Variables,
 };
-use quorate_host::program::{FileTree, ImageRules, Mount, ProfileChange, Service};
+use quorate_host::program::{FileTree, ImageRules, Mount, ProfileChange};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -15,8 +17,14 @@ use std::{
 /// A writable folder that is mounted there holds settings.
 const SETTINGS: &str = "/etc /etc/* /usr/local/etc /usr/local/etc/* /docker-entrypoint*";
 
+const MAY_BE_DATA: &str = "the files of these folders enter the version, which is never erased, \
+    and no service can change them; if one holds data, use a named volume in its place";
+
 /// These paths of a machine lead to its devices, its kernel and its servers.
 const OF_MACHINE: &str = "/ /dev /dev/* /proc /proc/* /sys /sys/* /run /run/* /var/run /var/run/*";
+
+/// Of each kind. A version takes fewer, and says so.
+const MOUNTS_MAX: usize = 100;
 
 const TIME_ZONE: &str = "/etc/localtime /etc/timezone";
 
@@ -45,21 +53,29 @@ impl<'a> AskedMounts<'a> {
     ) -> Self {
         let mut mounts =
             Self { all: BTreeMap::new(), own_volumes: BTreeSet::new(), needs_no_volume: false };
-        for item in service.items_of("volumes") {
+        let items_of = |kind| {
+            let mut items = service.items_of(kind);
+            if let Some(surplus) = items.get(MOUNTS_MAX) {
+                surplus.refuse("it has too many mounts");
+            }
+            items.truncate(MOUNTS_MAX);
+            items
+        };
+        for item in items_of("volumes") {
             if let Some(target) = item.required("target").and_then(|path| plain(&item, path))
                 && let Some(asked) = read_mount(name, &target, [top, &item], folder)
             {
                 mounts.add(item, target, asked);
             }
         }
-        for item in service.items_of("tmpfs") {
+        for item in items_of("tmpfs") {
             let path = item.text().and_then(|text| text.split(':').next());
             if let Some(target) = path.and_then(|path| plain(&item, path)) {
                 mounts.add(item, target, Asked::Ready(Mount::Temporary));
             }
         }
         for (kind, default_folder) in [("configs", "/"), ("secrets", "/run/secrets")] {
-            for item in service.items_of(kind) {
+            for item in items_of(kind) {
                 item.check_keys("source target uid gid mode");
                 let Some(source) = item.required("source") else { continue };
                 let path = Path::new(default_folder).join(item.text_of("target").unwrap_or(source));
@@ -126,11 +142,14 @@ fn read_declared_file(
         return Some(Asked::Path { path: folder.normalise(file), writable: false });
     }
     if let Some(name) = declared.text_of("environment") {
-        let value = variables.get(name).cloned().ok_or_else(|| format!("set the variable {name}"));
+        let value = declared.accept(variables.get(name))?;
+        let value = value.ok_or_else(|| format!("set the variable {name}"));
         return declared.accept(value).map(Asked::Text);
     }
     let content = declared.get("content").ok_or("it needs `file`, `environment` or `content`");
-    Some(Asked::Text(declared.accept(content)?.text()?.to_owned()))
+    let text = declared.accept(content)?.text()?;
+    declared.accept(variables.budget.spend(Size::of_text(text)))?;
+    Some(Asked::Text(text.to_owned()))
 }
 
 fn read_mount(
@@ -151,15 +170,17 @@ fn read_mount(
     let fills = item.get("volume").and_then(|options| options.flag_of("nocopy")) != Some(true);
     let name = match (item.required("type")?, item.text_of("source")) {
         ("tmpfs", _) => return Some(Asked::Ready(Mount::Temporary)),
-        ("bind", _) if is_listed(TIME_ZONE, target) => {
-            item.report.note("no service gets its machine's time zone, so set TZ", service);
-            return None;
-        }
         ("bind", _) => {
-            return Some(Asked::Path {
-                path: folder.normalise(item.required("source")?),
-                writable,
-            });
+            let path = folder.normalise(item.required("source")?);
+            if is_listed(TIME_ZONE, target)
+                && !folder.check_inside(&path).is_ok_and(|it| it.is_file())
+            {
+                let sentence =
+                    "no service gets its machine's time zone, so set TZ, or mount a copy";
+                item.report.note(sentence, service);
+                return None;
+            }
+            return Some(Asked::Path { path, writable });
         }
         ("volume", None) => Mount::name_of_path(service, target),
         ("volume", Some(name)) => read_volume_name(name, [top, item])?,
@@ -213,27 +234,36 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    pub(crate) fn resolve(&mut self, asked: AskedMounts<'_>, service: &mut Service) {
+    pub(crate) fn resolve(&mut self, asked: AskedMounts<'_>, service: &mut DraftService) {
         for (target, (item, asked)) in asked.all {
             let mount = match asked {
                 Asked::Ready(mount) => Ok(mount),
                 Asked::Text(text) => Ok(Mount::Files(self.files.add(FileTree::File(text.into())))),
-                Asked::Path { path, writable } => self.of_path(&item, &path, &target, writable),
+                Asked::Path { path, writable } => {
+                    if writable
+                        && self.folder.content(&path) == Content::Folder
+                        && !is_listed(SETTINGS, &target)
+                    {
+                        let name = shown(&path);
+                        item.report.note(MAY_BE_DATA, &name);
+                        let reason = format!(
+                            "the folder {name} has files, and its image keeps data there; add \
+                             `:ro` if it holds settings, or use a named volume for data"
+                        );
+                        let problem = item.node.place.problem(&item.key, reason);
+                        service.doubtful_folders.push((target.clone(), problem));
+                    }
+                    self.of_path(&item, &path, writable)
+                }
             };
-            service.mounts.extend(item.accept(mount).map(|mount| (target, mount)));
+            service.settings.mounts.extend(item.accept(mount).map(|mount| (target, mount)));
         }
         for path in &asked.own_volumes {
-            service.add_volume(path);
+            service.settings.add_volume(path);
         }
     }
 
-    fn of_path(
-        &mut self,
-        item: &Item<'_>,
-        path: &Path,
-        target: &str,
-        writable: bool,
-    ) -> Result<Mount, String> {
+    fn of_path(&mut self, item: &Item<'_>, path: &Path, writable: bool) -> Result<Mount, String> {
         let name = shown(path);
         if is_listed(OF_MACHINE, &name) || name.ends_with(".sock") {
             return Err(format!(
@@ -259,17 +289,8 @@ impl<'a> Resolver<'a> {
             let name = Mount::name_of_path("", &path.to_string_lossy());
             return Ok(Mount::Volume { name, writable, fills: false });
         }
-        match self.folder.content(path) {
-            Content::Nothing => {
-                return Err(format!("{name} is missing; create it, as a file or an empty folder"));
-            }
-            Content::Folder if writable && !is_listed(SETTINGS, target) => {
-                return Err(format!(
-                    "the folder {name} has files, and is writable; add `:ro` if it holds settings, \
-                     or use a named volume for data"
-                ));
-            }
-            _ => {}
+        if self.folder.content(path) == Content::Nothing {
+            return Err(format!("{name} is missing; create it, as a file or an empty folder"));
         }
         let position = self.files.add_path(path)?;
         if writable {

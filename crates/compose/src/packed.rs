@@ -17,12 +17,14 @@
 //! - **`quorate-version.json`:** `format`; `bundle`, its hash; `program` and its `port`; by
 //!   service, `images` with their IDs, `named_ports` and `dumps`; and `options`, each with a list
 //!   of texts. A dump script is `{"name":NAME}` if it is built in or `none`, and otherwise
-//!   `{"text":TEXT}`.
+//!   `{"text":TEXT}`. Its header has its SHA-256 in hex, in place of a link's name. Files of 0.9.0
+//!   lack that.
 //! - **`bundle.json`:** the bundle.
 //! - **`images/ID`:** each image's archive, once, sorted by ID.
 
 use crate::{Application, Caller, Error, images, service::built_in_script};
 use quorate_host::program::{Bundle, DumpScript, Image, ProfileChange, parse_digest};
+use quorate_proof::sha256;
 use quorate_system::files::{read_limited, rename};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -80,8 +82,12 @@ pub(crate) fn is_packed(path: &Path) -> bool {
 }
 
 /// The kernel copies between two files, unless a library's buffer is in between.
-fn append(archive: &mut File, name: &str, length: u64, bytes: impl Read) -> io::Result<()> {
-    let mut header = Header::new_gnu();
+fn append(
+    archive: &mut File,
+    (mut header, name): (Header, &str),
+    length: u64,
+    bytes: impl Read,
+) -> io::Result<()> {
     header.set_path(name)?;
     header.set_mode(0o600);
     header.set_size(length);
@@ -114,7 +120,11 @@ impl Application {
 
     fn write_entries(&self, archive: &mut File, scratch: &Path) -> io::Result<()> {
         let manifest = serde_json::to_vec_pretty(&self.manifest())?;
-        for (name, bytes) in [(MANIFEST, manifest), (BUNDLE, self.bundle.text())] {
+        let mut sealed = Header::new_gnu();
+        sealed.set_link_name(sha256(&manifest).to_string())?;
+        for (name, bytes) in
+            [((sealed, MANIFEST), manifest), ((Header::new_gnu(), BUNDLE), self.bundle.text())]
+        {
             append(archive, name, bytes.len() as u64, &bytes[..])?;
         }
         let sources = self.images.values().map(|image| &image.archive);
@@ -126,7 +136,8 @@ impl Application {
                 source.copy_to(&path).or_else(refuse)?;
             }
             let file = File::open(path)?;
-            append(archive, &format!("images/{id}"), file.metadata()?.len(), file)?;
+            let name = (Header::new_gnu(), &*format!("images/{id}"));
+            append(archive, name, file.metadata()?.len(), file)?;
         }
         archive.write_all(&[0; 2 * BLOCK_BYTES as usize])
     }
@@ -208,7 +219,12 @@ fn unpack(path: &Path, folder: &Path) -> io::Result<(Manifest, Bundle, ImageFile
         }
         _ => refuse(DAMAGED),
     };
-    let text = read_limited(next(MANIFEST)?, MANIFEST_BYTES_MAX)?;
+    let first = next(MANIFEST)?;
+    let seal = first.header().link_name_bytes().map(Vec::from);
+    let text = read_limited(first, MANIFEST_BYTES_MAX)?;
+    if seal.is_some_and(|seal| seal != sha256(&text).to_string().as_bytes()) {
+        return refuse(DAMAGED);
+    }
     let manifest = serde_json::from_slice::<Manifest>(&text).ok().filter(|it| it.format == FORMAT);
     let Some(manifest) = manifest else {
         return refuse("it is damaged, or a later release has made it");

@@ -2,20 +2,13 @@
 
 use crate::{
     findings::FindingsFile,
-    long_syntax, merge,
-    tree::{Node, Place, Problem, Value},
-    variables::Variables,
+    loader::Loader,
+    sources::{ProjectFolder, plain_project_name},
+    tree::{Node, Place, Problem},
+    variables::{PROJECT_NAME, Values, Variables},
     yaml,
 };
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io::Read as _,
-    path::{Path, PathBuf},
-};
-
-/// The longest Compose file, or file of variables.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use std::path::{Path, PathBuf};
 
 /// The merged files.
 #[derive(Debug)]
@@ -26,6 +19,8 @@ pub(crate) struct Project {
     pub(crate) findings: FindingsFile,
     /// The variables that they could use.
     pub(crate) variables: Variables,
+    /// Where their paths start.
+    pub(crate) folder: ProjectFolder,
     /// A file that Docker would merge without being told, and that was not named.
     pub(crate) unread_override: Option<PathBuf>,
 }
@@ -36,47 +31,49 @@ impl Project {
         first: &Path,
         later: &[PathBuf],
         env_file: Option<&Path>,
-        shell: BTreeMap<String, String>,
+        shell: Values,
     ) -> Result<Self, Vec<Problem>> {
         let default_env_file = first.with_file_name(".env");
-        let env_file = env_file.or(default_env_file.is_file().then_some(&default_env_file));
-        let mut variables = Variables::new(shell, env_file).map_err(|problem| vec![problem])?;
-        let mut problems = Vec::new();
-        let mut read = |path: &Path| {
-            let parsed = read_file(path).and_then(|bytes| yaml::parse(&bytes, Place::of(path)));
-            let mut tree = parsed.map_err(|problem| problems.push(problem)).ok()?;
-            variables.interpolate(&mut tree, "", &mut problems);
-            long_syntax::write_out(&mut tree, &mut problems);
-            Some(tree)
-        };
+        let mut variables = Variables::new(shell);
+        let mut of_file = Values::new();
+        if let Some(path) = env_file.or(default_env_file.is_file().then_some(&default_env_file)) {
+            let read = variables.read_file((path, false), &Values::new(), &mut of_file);
+            read.map_err(|problem| vec![problem])?;
+        }
+        variables.of_files.push(of_file);
         let path = first.with_extension("quorate.yaml");
-        let earlier = if path.is_file() { read(&path) } else { None };
-        let is_findings = |named: &Path| same_file(named, &path);
-        let mut own = Node::new(Place::of(first), Value::Map(BTreeMap::new()));
-        for named in std::iter::once(first).chain(later.iter().map(PathBuf::as_path)) {
-            if !is_findings(named)
-                && let Some(tree) = read(named)
-            {
-                merge::lay_over(&mut own, tree, &[]);
-            }
-        }
-        if !problems.is_empty() {
-            return Err(problems);
-        }
+        let mut problems = Vec::new();
+        let mut parse =
+            |path| yaml::read(path, &mut variables.budget).map_err(|it| problems.push(it)).ok();
+        let earlier = if path.is_file() { parse(&*path) } else { None };
+        let named = std::iter::once(first).chain(later.iter().map(PathBuf::as_path));
+        let trees = Vec::from_iter(named.filter(|it| !same_file(it, &path)).filter_map(parse));
+        name_project(&trees, &mut variables);
+        let name = variables.setting(PROJECT_NAME).map(String::as_str);
+        let folder = ProjectFolder::of(first, variables.setting("HOME"), name);
+        let mut loader = Loader::new(&folder, &mut variables);
+        problems.into_iter().for_each(|problem| loader.report.add(problem));
+        let earlier = earlier.map(|tree| loader.prepare(tree));
+        let mut own = Node::map(&Place::of(first), []);
+        trees.into_iter().for_each(|tree| loader.lay(&mut own, tree, Path::new("")));
+        loader.report.sorted_problems()?;
         let findings = FindingsFile { path, earlier, own };
         let unread_override = find_override(first, later);
-        Ok(Self { root: findings.merged(), findings, variables, unread_override })
+        Ok(Self { root: findings.merged(), findings, variables, folder, unread_override })
     }
 }
 
-pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, Problem> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    match read {
-        Ok(length) if length as u64 <= FILE_BYTES_MAX => Ok(bytes),
-        Ok(_) => Err(Place::of(path).problem("", "it is longer than 1 MiB")),
-        Err(error) => Err(Place::of(path).problem("", error)),
+/// Sets the project's variable from the last `name`, unless the shell or `.env` has it.
+fn name_project(trees: &[Node], variables: &mut Variables) {
+    if variables.setting(PROJECT_NAME).is_none()
+        && let Some(written) = trees.iter().rev().find_map(|tree| tree.get("name")?.text())
+        && let Ok(name) = variables.expand(written)
+    {
+        let name = Some(plain_project_name(&name)).filter(|name| !name.is_empty());
+        variables.of_files[0].extend(name.map(|name| (PROJECT_NAME.to_owned(), name)));
     }
+    // Docker has not set it either until now.
+    variables.lacks_name = false;
 }
 
 fn same_file(one: &Path, other: &Path) -> bool {

@@ -135,7 +135,13 @@ impl<'a> Registry<'a> {
         }
         let scheme = if is_local { "http" } else { "https" };
         let url = format!("{scheme}://{}/v2/{}", reference.host(), reference.repository);
-        Self { reference, agent: config.build().new_agent(), url, authorization: None }
+        Self {
+            reference,
+            agent: config.build().new_agent(),
+            url,
+            authorization: None,
+            login_problem: None,
+        }
     }
 
     /// Logs in whenever the registry asks, because a token may expire during a download.
@@ -156,8 +162,28 @@ impl<'a> Registry<'a> {
         check_status(response)
     }
 
-    fn authorize(&self, refusal: &Response<Body>) -> io::Result<Option<String>> {
-        let basic = match docker_credential::get_credential(self.reference.login()) {
+    fn check_status(&self, response: Response<Body>) -> io::Result<Response<Body>> {
+        let status = response.status();
+        let remedy = match (status.as_u16(), &self.login_problem) {
+            (200 | 206, _) => return Ok(response),
+            (401 | 403, Some(problem)) => format!("{problem}; repair that, {USE_DOCKER}"),
+            (401 | 403, None) => {
+                format!(
+                    "check the name, and run `docker login` if the image is private, {USE_DOCKER}"
+                )
+            }
+            (404, _) => "check the name and the tag".to_owned(),
+            (429, _) => "wait, or run `docker login`".to_owned(),
+            _ => format!("try again later, {USE_DOCKER}"),
+        };
+        let kind = if status.is_server_error() { PASSING } else { ErrorKind::Other };
+        Err(io::Error::new(kind, format!("the registry answers {status}; {remedy}")))
+    }
+
+    fn authorize(&mut self, refusal: &Response<Body>) -> io::Result<Option<String>> {
+        let credential = docker_credential::get_credential(self.reference.login());
+        self.login_problem = credential.as_ref().err().and_then(login_problem);
+        let basic = match &credential {
             Ok(DockerCredential::UsernamePassword(user, password)) => {
                 Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))))
             }
@@ -178,15 +204,28 @@ impl<'a> Registry<'a> {
             realm.scheme_str() == Some("https") || realm.host().is_some_and(is_loopback)
         };
         let Some(realm) = parameter("realm").parse::<Uri>().ok().filter(is_private) else {
-            return refuse("the registry asks for a login without HTTPS");
+            return refuse(format!(
+                "the registry asks for a login without HTTPS; use another, {USE_DOCKER}"
+            ));
         };
         let scope = format!("repository:{}:pull", self.reference.repository);
-        let mut request =
-            self.agent.get(realm).query("service", parameter("service")).query("scope", scope);
-        if let Some(basic) = basic {
-            request = request.header("authorization", basic);
-        }
-        let response = check_status(request.call().map_err(ureq::Error::into_io)?)?;
+        let service = parameter("service");
+        let asked = [("service", &*service), ("scope", &scope)];
+        let sent = if let Ok(DockerCredential::IdentityToken(token)) = &credential {
+            let grant = [
+                ("grant_type", "refresh_token"),
+                ("refresh_token", token),
+                ("client_id", "quorate"),
+            ];
+            self.agent.post(realm).send_form(asked.into_iter().chain(grant))
+        } else {
+            let mut request = self.agent.get(realm).query_pairs(asked);
+            if let Some(basic) = basic {
+                request = request.header("authorization", basic);
+            }
+            request.call()
+        };
+        let response = self.check_status(sent.map_err(unreachable)?)?;
         let Token { token, access_token } = parse(&read_document(response)?)?;
         Ok(token.or(access_token).map(|token| format!("Bearer {token}")))
     }
@@ -255,6 +294,44 @@ impl<'a> Registry<'a> {
         let index = json!({ "schemaVersion": 2, "manifests": [manifest] });
         fs::write(folder.join("index.json"), index.to_string())
     }
+
+    /// Goes on where a connection has broken, if the registry can.
+    fn download_blob(
+        &mut self,
+        digest: &Digest,
+        length: u64,
+        file: &mut File,
+        bar: &ProgressBar,
+    ) -> io::Result<()> {
+        let (mut hash, mut furthest, mut tries) = (Sha256::default(), 0, 0);
+        loop {
+            let offset = file.stream_position()?;
+            let copied = self.get(&format!("blobs/sha256:{digest}"), offset).and_then(|response| {
+                let range = response.headers().get("content-range").map(|it| it.as_bytes());
+                if !range.is_some_and(|it| it.starts_with(format!("bytes {offset}-").as_bytes())) {
+                    hash = Sha256::default();
+                    bar.dec(offset);
+                    file.rewind()?;
+                }
+                let left = length - file.stream_position()?;
+                copy(bar.wrap_read(response.into_body().into_reader()), file, left, &mut hash)
+            });
+            let reached = file.stream_position()?;
+            tries = if reached > furthest { 1 } else { tries + 1 };
+            furthest = furthest.max(reached);
+            match copied {
+                Ok(()) => break,
+                Err(error) if error.kind() != PASSING || tries == TRIES_MAX => return Err(error),
+                Err(_passing) => thread::sleep(FIRST_PAUSE * (1 << (tries - 1))),
+            }
+        }
+        if hash.finish() != *digest {
+            return refuse(format!(
+                "the registry's blob does not have its digest, sha256:{digest}"
+            ));
+        }
+        Ok(())
+    }
 }
 
 fn check_status(response: Response<Body>) -> io::Result<Response<Body>> {
@@ -268,11 +345,16 @@ fn check_status(response: Response<Body>) -> io::Result<Response<Body>> {
     refuse(format!("the registry answers {}; {remedy}", response.status()))
 }
 
-fn copy_checked(
+fn hash_of(file: File) -> io::Result<Digest> {
+    let mut hash = Sha256::default();
+    copy(&file, &mut io::sink(), file.metadata()?.len(), &mut hash).map(|()| hash.finish())
+}
+
+fn copy(
     from: impl Read,
-    mut to: impl io::Write,
+    to: &mut impl io::Write,
     length: u64,
-    digest: &Digest,
+    hash: &mut Sha256,
 ) -> io::Result<()> {
     let mut from = from.take(length);
     let mut hash = Sha256::default();

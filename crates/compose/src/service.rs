@@ -1,17 +1,16 @@
 //! Translates one service, apart from its mounts.
 
 use crate::{
+    command, environment,
     images::{ImageSource, PullPolicy},
     item::Item,
     keys::{self, OWN},
     reference::Reference,
     sources::ProjectFolder,
-    tree::{Place, Problem, Value},
+    tree::{Place, Problem},
     variables::Variables,
 };
-use quorate_host::program::{
-    DumpScript, FurtherImage, ProfileChange, RestartPolicy, Service, split_command,
-};
+use quorate_host::program::{DumpScript, FurtherImage, ProfileChange, RestartPolicy, Service};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -30,6 +29,8 @@ pub(crate) struct DraftService {
     pub(crate) exposed: Vec<u16>,
     /// Those of `service-port`, which are empty for `none`.
     pub(crate) named_ports: Option<BTreeSet<u16>>,
+    /// The writable folders with files that become read-only, unless its image keeps data there.
+    pub(crate) doubtful_folders: Vec<(String, Problem)>,
     /// The services that start before it.
     pub(crate) needs: BTreeSet<String>,
     /// `Some(None)` for `dump: none`.
@@ -52,12 +53,12 @@ impl DraftService {
             job: own.as_ref().and_then(|own| own.flag_of("job")).unwrap_or(false),
             entrypoint: item.get("entrypoint").map(|words| read_words(&words)),
             command: item.get("command").map(|words| read_words(&words)),
-            variables: read_variables(item, folder, variables),
+            variables: environment::read(item, folder, variables),
             user: text_of("user"),
             working_folder: text_of("working_dir"),
             stop_signal: text_of("stop_signal"),
             exposed: None,
-            host_name: item.get("hostname").and_then(|name| host_name(&name, name.text()?)),
+            host_name: item.text_of("hostname").map(own_host_name),
             aliases: read_aliases(item),
             mounts: BTreeMap::new(),
             restart: read_restart(item),
@@ -70,6 +71,7 @@ impl DraftService {
             published: item.items_of("ports").iter().flat_map(read_published).collect(),
             exposed: item.items_of("expose").iter().flat_map(read_exposed).collect(),
             named_ports: own_key("service-port").map(|ports| read_named_ports(&ports)),
+            doubtful_folders: Vec::new(),
             needs: BTreeSet::new(),
             dump: own_key("dump").and_then(|dump| read_dump(&dump, folder)),
         }
@@ -86,7 +88,7 @@ impl DraftService {
 
 fn read_words(item: &Item<'_>) -> Vec<String> {
     match item.node.text() {
-        Some(line) => item.accept(split_command(line)).unwrap_or_default(),
+        Some(line) => item.accept(command::split(line)).unwrap_or_default(),
         None => item.texts(),
     }
 }
@@ -121,37 +123,10 @@ fn parse_restart(text: &str) -> Result<RestartPolicy, &'static str> {
     }
 }
 
-/// `environment` wins over `env_file`, whose later files win.
-fn read_variables(
-    service: &Item<'_>,
-    folder: &ProjectFolder,
-    variables: &mut Variables,
-) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::new();
-    for file in service.items_of("env_file") {
-        file.check_keys("path required");
-        let Some(written) = file.required("path") else { continue };
-        let path = folder.normalise(written);
-        if file.flag_of("required") == Some(false) && !folder.path_of(&path).exists() {
-            continue;
-        }
-        let Some(_real) = file.accept(folder.check_inside(&path)) else { continue };
-        match variables.read_file(&folder.path_of(&path)) {
-            Ok(read) => all.extend(read),
-            Err(problem) => file.report.add(problem),
-        }
-    }
-    for (name, item) in service.entries_of("environment") {
-        let value = match item.node.value {
-            Value::Null => variables.get(name).cloned(),
-            _ => item.text().map(str::to_owned),
-        };
-        match value {
-            Some(value) => all.insert(name.to_owned(), value),
-            None => all.remove(name),
-        };
-    }
-    all
+/// One that DNS cannot have stays as it is.
+fn own_host_name(name: &str) -> String {
+    let lower = name.to_ascii_lowercase();
+    if FurtherImage::check_service_name(&lower).is_ok() { lower } else { name.to_owned() }
 }
 
 /// Returns a host name in lower case, unless it is empty.
@@ -234,6 +209,11 @@ pub(crate) fn built_in_script(name: &str) -> Option<DumpScript> {
     let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     let script = is_name.then(|| DumpScript::named(Path::new(name)).ok())?;
     script.filter(DumpScript::is_built_in)
+}
+
+/// Whether the value of `dump` names no file.
+pub(crate) fn is_script_name(name: &str) -> bool {
+    name.eq_ignore_ascii_case(ProfileChange::NONE) || built_in_script(name).is_some()
 }
 
 fn read_dump(item: &Item<'_>, folder: &ProjectFolder) -> Option<Option<DumpScript>> {

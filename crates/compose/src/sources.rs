@@ -17,6 +17,7 @@ const KEY_FILES: [&str; 3] = ["vote.key", "seal.key", "common.key"];
 const BYTES_MAX: u64 = Bundle::BYTES_MAX as u64 / 4 * 3;
 
 /// The folder of the first Compose file, from which all relative paths start.
+#[derive(Debug)]
 pub(crate) struct ProjectFolder {
     /// As the user has named it.
     written: PathBuf,
@@ -56,13 +57,19 @@ pub(crate) fn shown(path: &Path) -> String {
     format!("{prefix}{}", path.display()).replace(char::is_control, "?")
 }
 
+/// Returns a project's name as Docker writes it.
+pub(crate) fn plain_project_name(name: &str) -> String {
+    let is_kept = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
+    let kept = name.replace(|letter| !is_kept(letter), "");
+    kept.trim_start_matches(['-', '_']).to_ascii_lowercase()
+}
+
 impl ProjectFolder {
     pub(crate) fn of(first: &Path, home: Option<&String>, name: Option<&str>) -> Self {
         let written = first.parent().unwrap_or(Path::new("")).to_owned();
         let absolute = without_dots(&std::path::absolute(written.join(".")).unwrap_or_default());
         let name = name.or_else(|| absolute.file_name()?.to_str()).unwrap_or_default();
-        let is_kept = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
-        let project_name = name.replace(|letter| !is_kept(letter), "").to_ascii_lowercase();
+        let project_name = plain_project_name(name);
         let real = absolute.canonicalize().unwrap_or_else(|_| absolute.clone());
         Self {
             written,

@@ -1,5 +1,6 @@
 //! Translates files in a folder, with images that have no files.
 
+mod like_docker;
 mod packing;
 mod pulling;
 mod translating;

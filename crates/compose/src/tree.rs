@@ -83,11 +83,18 @@ pub(crate) struct Node {
     pub(crate) place: Place,
     pub(crate) value: Value,
     pub(crate) layering: Layering,
+    /// Whether it is a scalar without quotes or variables, to which Docker may give a type.
+    pub(crate) is_plain: bool,
 }
 
 impl Node {
     pub(crate) fn new(place: Place, value: Value) -> Self {
-        Self { place, value, layering: Layering::Merge }
+        Self { place, value, layering: Layering::Merge, is_plain: false }
+    }
+
+    /// Returns a mapping with these children.
+    pub(crate) fn map(place: &Place, children: impl IntoIterator<Item = (String, Self)>) -> Self {
+        Self::new(place.clone(), Value::Map(children.into_iter().collect()))
     }
 
     /// Returns the child under a key, if this is a mapping that has it.
@@ -115,6 +122,24 @@ impl Node {
             Value::List(items) => items.iter().flat_map(Self::texts).collect(),
             Value::Null | Value::Map(_) => Vec::new(),
         }
+    }
+
+    /// Removes the child under a key.
+    pub(crate) fn take(&mut self, key: &str) -> Option<Self> {
+        let Value::Map(children) = &mut self.value else { return None };
+        children.remove(key)
+    }
+
+    /// Returns the nodes to which these keys lead. `*` stands for each child or item.
+    pub(crate) fn find_mut(&mut self, keys: &[&str]) -> Vec<&mut Self> {
+        let [first, rest @ ..] = keys else { return vec![self] };
+        let next = match (&mut self.value, *first) {
+            (Value::List(items), "*") => Vec::from_iter(items),
+            (Value::Map(children), "*") => Vec::from_iter(children.values_mut()),
+            (Value::Map(children), key) => Vec::from_iter(children.get_mut(key)),
+            _ => Vec::new(),
+        };
+        next.into_iter().flat_map(|node| node.find_mut(rest)).collect()
     }
 
     pub(crate) fn children_mut(&mut self) -> impl Iterator<Item = (&String, &mut Self)> {

@@ -2,10 +2,9 @@
 
 use crate::{
     Error,
+    budget::Budget,
     item::{Item, Report},
     keys::OWN,
-    project::read_file,
-    tree::Place,
     yaml,
 };
 use quorate_host::program::{Organisation, ProfileChange, UserRules};
@@ -19,7 +18,7 @@ pub(crate) const KEY: &str = "users";
 /// # Errors
 /// All problems of the file.
 pub fn read_users(path: &Path) -> Result<UserRules, Error> {
-    let parsed = read_file(path).and_then(|bytes| yaml::parse(&bytes, Place::of(path)));
+    let parsed = yaml::read(path, &mut Budget::default());
     let root = parsed.map_err(|problem| Error::Problems(vec![problem]))?;
     let report = Report::default();
     let top = report.item(&root);

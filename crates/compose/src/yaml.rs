@@ -1,15 +1,13 @@
 //! Builds a tree from YAML's events. It resolves aliases and `<<`, within limits.
 
-use crate::tree::{Layering, Node, Place, Problem, Value, key_below};
-use quorate_types::plain_text;
-use std::{collections::BTreeMap, str::Chars};
-use yaml_rust2::{
-    parser::{Event, Parser, Tag},
-    scanner::TScalarStyle,
+use crate::{
+    budget::{Budget, Size},
+    tree::{Layering, Node, Place, Problem, Value, key_below},
 };
+use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
+use quorate_types::plain_text;
+use std::{collections::BTreeMap, path::Path};
 
-/// The limits of a tree, once its aliases are expanded.
-const SIZE_MAX: Size = Size { nodes: 100_000, bytes: 16 << 20 };
 const DEPTH_MAX: usize = 32;
 
 /// The longest key. Each problem repeats the keys that lead to it.
@@ -17,36 +15,29 @@ const KEY_BYTES_MAX: usize = 256;
 
 const TOO_DEEP: &str = "it is nested more than 32 levels deep";
 
-#[derive(Clone, Copy, Default)]
-struct Size {
-    nodes: usize,
-    bytes: usize,
-}
-
-struct Anchored {
-    node: Node,
-    size: Size,
-}
-
 struct Builder<'a> {
-    parser: Parser<Chars<'a>>,
+    parser: Parser<'a, StrInput<'a>>,
     /// The place of the last event.
     place: Place,
-    anchors: BTreeMap<usize, Anchored>,
-    size: Size,
+    anchors: BTreeMap<usize, Node>,
+    budget: &'a mut Budget,
 }
 
 /// Returns the mapping that a file holds.
-pub(crate) fn parse(bytes: &[u8], file: Place) -> Result<Node, Problem> {
+pub(crate) fn read(path: &Path, budget: &mut Budget) -> Result<Node, Problem> {
+    parse(&budget.read(path)?, Place::of(path), budget)
+}
+
+pub(crate) fn parse(bytes: &[u8], file: Place, budget: &mut Budget) -> Result<Node, Problem> {
     let text = plain_text(bytes).map_err(|error| file.problem("", error))?;
     let parser = Parser::new_from_str(&text);
-    let mut builder =
-        Builder { parser, place: file.clone(), anchors: BTreeMap::new(), size: Size::default() };
+    let mut builder = Builder { parser, place: file.clone(), anchors: BTreeMap::new(), budget };
     let mut root = None;
     loop {
         match builder.next("")? {
-            Event::StreamEnd => break,
-            Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
+            Event::StreamEnd { .. } => break,
+            Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {
+            }
             event => {
                 let node = builder.node(event, "", 0)?;
                 // A `---` at the end of a file begins an empty document.
@@ -61,62 +52,57 @@ pub(crate) fn parse(bytes: &[u8], file: Place) -> Result<Node, Problem> {
     root.ok_or_else(|| file.problem("", "expected a mapping with the key `services`"))
 }
 
-impl Builder<'_> {
-    fn next(&mut self, key: &str) -> Result<Event, Problem> {
-        let (event, marker) = self.parser.next_token().map_err(|error| {
+impl<'a> Builder<'a> {
+    fn next(&mut self, key: &str) -> Result<Event<'a>, Problem> {
+        let next = self.parser.next_event();
+        let next =
+            next.ok_or_else(|| self.place.problem(key, "invalid YAML: it ends too early"))?;
+        let (event, span) = next.map_err(|error| {
             // The rest would quote a character.
-            let reason = error.info().split(": `").next().unwrap_or_default();
+            let info = error.info();
+            let reason = info.split(": `").next().unwrap_or_default();
             self.place.at(error.marker().line()).problem(key, format!("invalid YAML: {reason}"))
         })?;
-        self.place.line = marker.line();
+        self.place.line = span.start.line();
         Ok(event)
     }
 
-    fn grow(&mut self, by: Size, key: &str) -> Result<(), Problem> {
-        self.size = Size { nodes: self.size.nodes + by.nodes, bytes: self.size.bytes + by.bytes };
-        if self.size.nodes > SIZE_MAX.nodes || self.size.bytes > SIZE_MAX.bytes {
-            let reason = "with its aliases expanded, it has over 100,000 values or 16 MiB";
-            return Err(self.place.problem(key, reason));
-        }
-        Ok(())
-    }
-
     /// Reads the node that begins with this event.
-    fn node(&mut self, event: Event, key: &str, depth: usize) -> Result<Node, Problem> {
+    fn node(&mut self, event: Event<'a>, key: &str, depth: usize) -> Result<Node, Problem> {
         let place = self.place.clone();
-        let before = self.size;
+        let problem = |reason| place.problem(key, reason);
         if depth > DEPTH_MAX {
             return Err(place.problem("", TOO_DEEP));
         }
-        self.grow(Size { nodes: 1, bytes: 0 }, key)?;
+        let text = event.scalar().map_or("", |(text, _style)| text);
+        self.budget.spend(Size::of_text(text)).map_err(problem)?;
+        let mut is_plain = false;
         let (value, anchor, tag) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, key, depth),
-            Event::Scalar(text, style, anchor, tag) => {
-                self.grow(Size { nodes: 0, bytes: text.len() }, key)?;
-                let is_plain = style == TScalarStyle::Plain && !tag.as_ref().is_some_and(is_string);
-                let is_null = is_plain && ["", "~", "null", "Null", "NULL"].contains(&&*text);
-                (if is_null { Value::Null } else { Value::Text(text) }, anchor, tag)
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, key, depth),
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                let is_text = tag.as_ref().is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
+                is_plain =
+                    matches!(style, ScalarStyle::Plain { .. }) && !is_text && !value.contains('$');
+                let is_null = is_plain && ["", "~", "null", "Null", "NULL"].contains(&&*value);
+                (if is_null { Value::Null } else { Value::Text(value.into()) }, anchor_id, tag)
             }
-            Event::SequenceStart(anchor, tag) => (self.list(key, depth)?, anchor, tag),
-            Event::MappingStart(anchor, tag) => (self.map(key, depth)?, anchor, tag),
-            _ => return Err(place.problem(key, "invalid YAML: expected a value")),
+            Event::SequenceStart { anchor_id, tag, .. } => (self.list(key, depth)?, anchor_id, tag),
+            Event::MappingStart { anchor_id, tag, .. } => (self.map(key, depth)?, anchor_id, tag),
+            _ => return Err(problem("invalid YAML: expected a value")),
         };
-        let layering = layering_of(tag.as_ref()).map_err(|reason| place.problem(key, reason))?;
-        let node = Node { place, value, layering };
+        let layering = layering_of(tag.as_deref()).map_err(problem)?;
+        let node = Node { place: place.clone(), value, layering, is_plain };
         if anchor != 0 {
-            let Size { nodes, bytes } = self.size;
-            let size = Size { nodes: nodes - before.nodes, bytes: bytes - before.bytes };
-            self.anchors.insert(anchor, Anchored { node: node.clone(), size });
+            self.anchors.insert(anchor, self.budget.copy(&node).map_err(problem)?);
         }
         Ok(node)
     }
 
     fn alias(&mut self, anchor: usize, key: &str, depth: usize) -> Result<Node, Problem> {
-        let Some(size) = self.anchors.get(&anchor).map(|anchored| anchored.size) else {
-            return Err(self.place.problem(key, "an alias refers to the value that contains it"));
-        };
-        self.grow(size, key)?;
-        let node = self.anchors[&anchor].node.clone();
+        let anchored = self.anchors.get(&anchor);
+        let node = anchored.ok_or("an alias refers to the value that contains it");
+        let node = node.and_then(|node| self.budget.copy(node));
+        let node = node.map_err(|reason| self.place.problem(key, reason))?;
         if depth + height(&node) > DEPTH_MAX {
             return Err(self.place.problem("", TOO_DEEP));
         }
@@ -127,7 +113,7 @@ impl Builder<'_> {
         let mut items = Vec::new();
         loop {
             match self.next(key)? {
-                Event::SequenceEnd => return Ok(Value::List(items)),
+                Event::SequenceEnd { .. } => return Ok(Value::List(items)),
                 event => items.push(self.node(event, key, depth + 1)?),
             }
         }
@@ -139,8 +125,8 @@ impl Builder<'_> {
         loop {
             let event = self.next(key)?;
             let is_merge = match &event {
-                Event::MappingEnd => break,
-                Event::Scalar(name, TScalarStyle::Plain, ..) => name == "<<",
+                Event::MappingEnd { .. } => break,
+                Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } => value == "<<",
                 _ => false,
             };
             let place = self.place.clone();
@@ -186,21 +172,15 @@ fn height(node: &Node) -> usize {
     highest.map_or(0, |height| height + 1)
 }
 
-fn is_standard(tag: &Tag) -> bool {
-    tag.handle == "tag:yaml.org,2002:"
-}
-
-fn is_string(tag: &Tag) -> bool {
-    is_standard(tag) && tag.suffix == "str"
-}
-
 /// A password that begins with `!` looks like a tag, so the reason does not name it.
 fn layering_of(tag: Option<&Tag>) -> Result<Layering, &'static str> {
     let Some(tag) = tag else { return Ok(Layering::Merge) };
-    match (tag.handle.as_str(), tag.suffix.as_str()) {
+    match tag.parts() {
         ("!", "reset") => Ok(Layering::Reset),
         ("!", "override") => Ok(Layering::Override),
-        (_, "str" | "int" | "float" | "bool" | "null" | "seq" | "map") if is_standard(tag) => {
+        (_, "str" | "int" | "float" | "bool" | "null" | "seq" | "map")
+            if tag.is_yaml_core_schema() =>
+        {
             Ok(Layering::Merge)
         }
         _ => Err("the only tags are !reset and !override; quote a value that begins with `!`"),

@@ -114,8 +114,8 @@ pub(crate) use versions::image::{
 };
 pub use versions::{
     bundle::{Bundle, BundleContents, FileTree, Mount, Service, VersionChanges},
-    env_file::{EnvFile, Expansion, expanded_variables},
-    image::{further::check_ports, split_command},
+    env_file::EnvFile,
+    image::further::check_ports,
     linked::copy_portably,
     root::{Image, ImageConfig, RootArchive, RootId},
     scripts::DumpScript,

@@ -412,6 +412,9 @@ impl Deploy {
         crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
         let bundle = self.image.application().map(|application| &application.bundle);
         asked.bundle = bundle.map(|bundle| bundle.hash().to_string());
+        if bundle.is_some_and(|bundle| bundle.has_odd_host_name()) {
+            asked.edition = asked.edition.max(6);
+        }
         let mut handed = Handed::default();
         let scripts = self.dumps.scripts()?.into_values().filter(|script| !script.is_built_in());
         let images = further.images.iter();

@@ -1,9 +1,10 @@
 use super::*;
+use crate::{budget::Budget, tree::Value};
 use proptest::{
     prelude::*,
     test_runner::{Config, RngSeed},
 };
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
 /// Reads these files, with `.env` beside them, in a shell that has `FROM_SHELL` and `EMPTY`.
 fn read(files: &[&str], env: &str) -> Result<Project, String> {
@@ -52,6 +53,12 @@ fn a_file_means_the_same_however_it_is_saved() {
     let file = "services:\n  web:\n    command: |\n      one\n      two\n    image: tea\n";
     let saved = format!("\u{feff}---\n{}---\n", file.replace('\n', "\r\n"));
     assert_eq!(tree(&[&saved]), tree(&[file]));
+}
+
+#[test]
+fn a_bracket_or_the_rest_of_a_quote_may_stand_in_any_column() {
+    let file = "a:\n  b: [\n    1\n  ]\n  c: \"d\n  e\"\n  f: {\n  g: h\n}\n";
+    assert_eq!(tree(&[file]), tree(&["a: {b: [1], c: d e, f: {g: h}}"]));
 }
 
 #[test]
@@ -169,11 +176,17 @@ fn a_file_past_a_limit_is_refused() {
         let lines = (1..40).map(|at| format!("a{at}: &a{at} [*a{0}, *a{0}]\n", at - 1));
         format!("a0: &a0 {first}\n{}", String::from_iter(lines))
     };
+    let nested = String::from_iter((0..29).map(|at| format!("&n{at} [")));
     let chain = (1..40).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1));
     for (file, env, expected) in [
         (format!("a: {}", "b".repeat(1 << 20)), String::new(), "longer than 1 MiB"),
         (doubling("b"), String::new(), "over 100,000 values"),
         (doubling(&"b".repeat(500_000)), String::new(), "or 16 MiB"),
+        (
+            format!("a: {}{}{}", nested, "b".repeat(900_000), "]".repeat(29)),
+            String::new(),
+            "16 MiB",
+        ),
         (format!("a:\n{}b", "- ".repeat(200_000)), String::new(), "32 levels"),
         (format!("a0: &a0 b\n{}", String::from_iter(chain)), String::new(), "32 levels"),
         (
@@ -181,7 +194,7 @@ fn a_file_past_a_limit_is_refused() {
             String::new(),
             "16 levels",
         ),
-        ("a: b".to_owned(), format!("A=b\n{}", "A=$A$A\n".repeat(60)), "insert more than 16 MiB"),
+        ("a: b".to_owned(), format!("A=b\n{}", "A=$A$A\n".repeat(60)), "or 16 MiB"),
     ] {
         let problem = read(&[&file], &env).unwrap_err();
         assert!(problem.contains(expected), "{expected}: {problem}");
@@ -226,7 +239,7 @@ proptest! {
     #[test]
     fn a_written_tree_is_read_as_it_was(node in any_tree()) {
         let file = format!("{{\"x\": {}}}", show(&node).replace("\\'", "'"));
-        let parsed = yaml::parse(file.as_bytes(), Place::of(Path::new(""))).unwrap();
+        let parsed = yaml::parse(file.as_bytes(), Place::of(Path::new("")), &mut Budget::default()).unwrap();
         prop_assert_eq!(show(parsed.get("x").unwrap()), show(&node));
     }
 
@@ -234,6 +247,22 @@ proptest! {
     fn doubling_each_dollar_sign_keeps_any_text(text in "[$a{}:?+-]{0,20}") {
         let project = read(&[&format!("a: '{}'", text.replace('$', "$$"))], "").unwrap();
         prop_assert_eq!(project.root.get("a").unwrap().text(), Some(&*text));
+    }
+
+    #[test]
+    fn any_file_of_variables_is_read_or_refused_with_its_line(
+        text in "(export |A|B|\\$A|\\$\\{|0101|[=:#'\"\\\\\n\t é}]){0,20}",
+    ) {
+        if let Err(problem) = read(&["a: $A"], &text) {
+            prop_assert!(problem.starts_with(".env: line "), "{problem}");
+        }
+    }
+
+    #[test]
+    fn any_words_survive_their_quotes(words in prop::collection::vec("[ -~\né]{0,6}", 0..5)) {
+        let quote = |word: &String| format!("'{}'", word.replace('\'', r"'\''"));
+        let line = Vec::from_iter(words.iter().map(quote)).join(" ");
+        prop_assert_eq!(crate::command::split(&line), Ok(words));
     }
 
     #[test]

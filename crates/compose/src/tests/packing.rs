@@ -19,6 +19,15 @@ fn pack() -> (Application, Vec<u8>) {
     (application, fs::read(path).unwrap())
 }
 
+/// Returns a packed file as 0.9.0 writes it.
+fn without_seal(mut bytes: Vec<u8>) -> Vec<u8> {
+    let mut header = tar::Header::from_byte_slice(&bytes[..512]).clone();
+    header.as_old_mut().linkname = [0; 100];
+    header.set_cksum();
+    bytes[..512].copy_from_slice(header.as_bytes());
+    bytes
+}
+
 fn find(bytes: &[u8], text: &str) -> Vec<usize> {
     let starts = 0..bytes.len();
     starts.filter(|at| bytes[*at..].starts_with(text.as_bytes())).collect()
@@ -61,9 +70,20 @@ fn a_packed_file_that_was_changed_or_cut_is_refused() {
         let mut changed = bytes.clone();
         let at = find(&bytes, old)[0];
         changed[at..at + old.len()].copy_from_slice(new.as_bytes());
-        other.write("changed", changed);
+        other.write("changed", &changed);
+        assert!(other.open("changed").unwrap_err().contains("cut short or damaged"), "{new}");
+        other.write("changed", without_seal(changed));
         let found = other.open("changed").unwrap_err();
         assert!(found.contains(refusal), "{found}");
+    }
+    other.write("older", without_seal(bytes.clone()));
+    assert_eq!(other.open("older").unwrap().port, 80);
+    let manifest_end = find(&bytes, "\n}")[0];
+    for at in (0..512).step_by(3).chain(512..manifest_end).filter(|at| !(148..156).contains(at)) {
+        let mut flipped = bytes.clone();
+        flipped[at] ^= 1;
+        other.write("flipped", flipped);
+        assert!(other.open("flipped").is_err(), "{at}");
     }
     for length in (100..bytes.len() - 1024).step_by(700) {
         other.write("cut", &bytes[..length]);

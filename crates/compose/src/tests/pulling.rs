@@ -39,7 +39,13 @@ impl Registry {
         let index = json!({ "manifests": [foreign, add(manifest.to_string().as_bytes())] });
         let address = listener.local_addr().unwrap().to_string();
         let fault = Mutex::new(Fault::Nothing);
-        let registry = Arc::new(Self { address, blobs, index: index.to_string(), fault });
+        let registry = Arc::new(Self {
+            address,
+            blobs,
+            index: index.to_string(),
+            fault,
+            sent: Mutex::default(),
+        });
         let server = Arc::clone(&registry);
         thread::spawn(move || listener.incoming().for_each(|it| server.answer(it.unwrap())));
         registry
@@ -63,6 +69,13 @@ impl Registry {
             None if last == "missing" => ("404 No".into(), Vec::new()),
             None => ("200 OK".into(), self.index.clone().into()),
         };
+        let is_layer = body == LAYER;
+        let range =
+            head.iter().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-'));
+        if let Some(offset) = range.filter(|_range| is_layer && fault == Fault::Flaky) {
+            status = format!("206 Part\r\ncontent-range: bytes {offset}-1023/1024");
+            body.drain(..offset.parse::<usize>().unwrap());
+        }
         let length = body.len();
         match fault {
             Fault::Cut if body == LAYER => body.truncate(9),

@@ -84,9 +84,7 @@ fn one_refusal_names_every_cause_and_no_value_before_any_image_is_read() {
     let desktop = Desktop::new();
     let outside = tempfile::NamedTempFile::new().unwrap();
     symlink(outside.path(), desktop.path("link")).unwrap();
-    for file in ["full/row", "r0/keys/vote.key"] {
-        desktop.write(file, "secret");
-    }
+    desktop.write("r0/keys/vote.key", "secret");
     let causes = [
         ("enviroment: {A: secret}", "did you mean `environment`"),
         ("X-Quorate: {job: true}", "did you mean `x-quorate`"),
@@ -94,7 +92,7 @@ fn one_refusal_names_every_cause_and_no_value_before_any_image_is_read() {
         ("network_mode: host", "web.network_mode"),
         ("deploy: {replicas: 2}", "deploy.replicas: each instance runs a service once"),
         ("platform: linux/s390x", "this machine runs only"),
-        ("extends: {service: secret}", "docker compose config"),
+        ("volumes_from: [secret]", "mount a named volume in both"),
         ("networks: {a: {ipv4_address: secret}}", "networks.a.ipv4_address"),
         ("command: secret && b", "write it as a list"),
         ("env_file: link", "./link lies outside"),
@@ -103,7 +101,6 @@ fn one_refusal_names_every_cause_and_no_value_before_any_image_is_read() {
         ("expose: [secret]", "expected a port"),
         ("environment: {QUORATE_A: secret}", "begins with QUORATE_"),
         ("volumes:\n      - /var/run/docker.sock:/a", "no service gets /var/run/docker.sock"),
-        ("  - ./full:/b", "./full has files, and is writable"),
         ("  - ./r0:/c:ro", "among a member's keys"),
         ("  - ./app.conf:/d", "./app.conf is missing"),
         ("  - ./r0/data:/e", "overlaps with the mounted ./r0"),

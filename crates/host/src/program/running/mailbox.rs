@@ -9,7 +9,10 @@
 use super::Program;
 use crate::{
     agreed::ProgramSecret,
-    program::{FilesError, MailSpool, SpooledMail, mail_file::{MailFile, WrittenMail}},
+    program::{
+        FilesError, MailSpool, SpooledMail,
+        mail_file::{MailFile, WrittenMail},
+    },
 };
 use quorate_replica::mail::MailId;
 use quorate_types::{Call, Index, UnixMillis};
@@ -175,7 +178,8 @@ mod tests {
         let mut mailbox = Mailbox::new(file, None);
         for step in steps.split(' ') {
             if let Ok(entry) = step.parse() {
-                mailbox.begin_call((Index(entry), UnixMillis(entry * 60_000)), step.starts_with('+'));
+                mailbox
+                    .begin_call((Index(entry), UnixMillis(entry * 60_000)), step.starts_with('+'));
                 while mailbox.move_one(Index(entry), &spool).unwrap() {}
             } else {
                 let (recipients, is_further) = (vec![step.to_owned()], step == "w");

@@ -25,6 +25,7 @@
 //! - **`user`, `working_folder`, `stop_signal`:** texts, which replace the image's.
 //! - **`exposed`:** the TCP ports that replace the image's; `[]` for a worker.
 //! - **`host_name`, `aliases`:** its host name, unless that is `name`, and a set of further names.
+//!   From edition 6 on, the host name may be any line of 64 bytes. DNS then lacks it.
 //! - **`mounts`:** by absolute target: `{"volume":{"name":NAME,"writable":BOOL,"fills":BOOL}}`,
 //!   `{"files":POSITION}` or `"temporary"`.
 //! - **`restart`:** `"always"` or `{"on_failure":MOST}`, where 0 sets no limit. A version before

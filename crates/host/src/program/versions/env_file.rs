@@ -11,8 +11,6 @@ mod parse;
 #[cfg(test)]
 mod tests;
 
-pub use parse::{Expansion, expanded_variables};
-
 use super::ProgramVersions;
 use crate::program::FilesError;
 use quorate_proof::sha256;
@@ -72,7 +70,7 @@ impl EnvFile {
             return Err(refusal(path, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
         }
         let parse::Variables { values: variables, with_references } =
-            parse::variables(bytes, None).map_err(|reason| refusal(path, reason))?;
+            parse::variables(bytes).map_err(|reason| refusal(path, reason))?;
         let file = Self { path: path.to_owned(), variables, with_references };
         if file.text().len() > TEXT_BYTES_MAX {
             let reason = format!("its variables have more than {} KiB", TEXT_BYTES_MAX >> 10);

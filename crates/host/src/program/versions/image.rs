@@ -44,7 +44,6 @@ mod words;
 pub(crate) use filled::FILLED_FILE;
 pub(crate) use outside::OutsideWrites;
 pub(crate) use service::ServiceStart;
-pub use words::split_command;
 
 use super::{ProgramVersions, root::Layout};
 use crate::program::{

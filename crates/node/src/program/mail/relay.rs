@@ -77,7 +77,8 @@ pub(super) struct Relay {
 impl Relay {
     pub(super) async fn connect(config: &Config) -> Result<Self, RelayError> {
         let connected = timeout(COMMAND_TIMEOUT, login::log_in(config)).await;
-        let smtp = connected.map_err(|_elapsed| RelayError::timed_out())?.map_err(RelayError::of)?;
+        let smtp =
+            connected.map_err(|_elapsed| RelayError::timed_out())?.map_err(RelayError::of)?;
         Ok(Self { smtp, needs_reset: false })
     }
 

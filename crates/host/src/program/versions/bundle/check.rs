@@ -10,6 +10,7 @@ const MOUNTS_MAX: usize = 64;
 const ALIASES_MAX: usize = 32;
 const PORTS_MAX: usize = 64;
 
+const HOST_NAME_BYTES_MAX: usize = 64;
 const FILE_NAME_BYTES_MAX: usize = 255;
 
 pub(super) fn too_large() -> String {
@@ -27,10 +28,21 @@ fn is_file_name(name: &str) -> bool {
 }
 
 impl Service {
+    /// Returns its host name, if DNS can have that.
+    pub(crate) fn dns_host_name(&self) -> Option<&String> {
+        self.host_name.as_ref().filter(|name| FurtherImage::check_service_name(name).is_ok())
+    }
+
     /// Checks its settings. An error quotes no variable's value and no command.
     pub fn check(&self) -> Result<(), String> {
-        let mut names = [&self.name].into_iter().chain(&self.host_name).chain(&self.aliases);
+        let mut names = [&self.name].into_iter().chain(&self.aliases);
         names.try_for_each(|name| FurtherImage::check_service_name(name))?;
+        let fits_kernel = |name: &String| {
+            (1..=HOST_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
+        };
+        if self.dns_host_name().is_none() && !self.host_name.iter().all(fits_kernel) {
+            return Err(format!("`hostname` takes a line of at most {HOST_NAME_BYTES_MAX} bytes"));
+        }
         self.user.iter().try_for_each(|user| check_user(user)).map_err(|_reason| {
             "`user` takes a name or an id, such as www-data, 33 or 33:33".to_owned()
         })?;
@@ -118,6 +130,12 @@ impl BundleContents {
 }
 
 impl Bundle {
+    /// Whether it has a host name that releases without edition 6 refuse.
+    #[must_use]
+    pub fn has_odd_host_name(&self) -> bool {
+        self.contents.services.iter().any(|it| it.dns_host_name() != it.host_name.as_ref())
+    }
+
     /// Checks that it has one service for each image of a version, in their order.
     pub fn check_names(&self, rules: &Profile) -> Result<(), String> {
         let program = rules.image.as_ref().and_then(|image| self.service(image.name.as_ref()?));

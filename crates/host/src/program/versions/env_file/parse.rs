@@ -7,8 +7,7 @@
 //! | `A="b\n"` | likewise, with the [`ESCAPES`] |
 //!
 //! Those formats disagree on `A` alone and on `${A}`, so both are refused. They disagree on `$A`
-//! too, but passwords look like that, so it only gets a warning. Beside a Compose file the meaning
-//! is clear, and an [`Expansion`] supplies it.
+//! too, but passwords look like that, so it only gets a warning.
 
 use quorate_types::{TextError, plain_text};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,22 +22,6 @@ const NO_VALUE: &str = "expected NAME=VALUE; nothing is taken from this machine'
 const NOT_EXPANDED: &str =
     "${..} is not expanded; write the value out, or keep that text with single quotes";
 
-/// Gives references to other variables their meaning.
-pub trait Expansion {
-    /// Replaces the references in a value, in which `$$` stands for `$`. `earlier` has the
-    /// variables of the lines before it.
-    ///
-    /// # Errors
-    /// A reason that quotes no value.
-    fn expand(&mut self, text: &str, earlier: &BTreeMap<String, String>) -> Result<String, String>;
-
-    /// Returns the value for a line that has only a name.
-    fn inherit(&mut self, name: &str) -> Option<String>;
-}
-
-/// What an [`Expansion`] takes for a `$`.
-const LITERAL_DOLLAR: &str = "$$";
-
 /// A value, and the text after its line.
 type Parsed<'a> = Result<(String, &'a str), &'static str>;
 
@@ -49,22 +32,8 @@ pub(super) struct Variables {
     pub(super) with_references: BTreeSet<String>,
 }
 
-/// Returns the variables of a file beside a Compose file.
-///
-/// # Errors
-/// The line, and a reason that quotes no value.
-pub fn expanded_variables(
-    bytes: &[u8],
-    expansion: &mut dyn Expansion,
-) -> Result<BTreeMap<String, String>, String> {
-    variables(bytes, Some(expansion)).map(|variables| variables.values)
-}
-
 /// Returns the variables. Of two with the same name, the later one counts.
-pub(super) fn variables(
-    bytes: &[u8],
-    mut expansion: Option<&mut dyn Expansion>,
-) -> Result<Variables, String> {
+pub(super) fn variables(bytes: &[u8]) -> Result<Variables, String> {
     let text = decode(bytes)?;
     let mut variables = Variables::default();
     let mut rest = text.as_str();
@@ -79,25 +48,14 @@ pub(super) fn variables(
             continue;
         }
         let at_line = |reason: &str| on_line(&text.as_bytes()[..text.len() - rest.len()], reason);
-        let Some(end) = line.find('=') else {
-            let expansion = expansion.as_mut().ok_or_else(|| at_line(NO_VALUE))?;
-            let name = name(line).map_err(at_line)?;
-            variables.values.extend(expansion.inherit(name).map(|value| (name.to_owned(), value)));
-            rest = after_line;
-            continue;
-        };
+        let end = line.find('=').ok_or_else(|| at_line(NO_VALUE))?;
         let name = name(&line[..end]).map_err(at_line)?;
         let after_name = &rest[end + 1..];
-        let (mut value, after_value) = value(after_name, expansion.is_some()).map_err(at_line)?;
+        let (value, after_value) = value(after_name).map_err(at_line)?;
         let written = after_name[..after_name.len() - after_value.len()].trim_start_matches(BLANKS);
         variables.with_references.remove(name);
-        match &mut expansion {
-            _ if written.starts_with('\'') => {}
-            Some(it) => value = it.expand(&value, &variables.values).map_err(|it| at_line(&it))?,
-            None if has_reference(written) && has_reference(&value) => {
-                variables.with_references.insert(name.to_owned());
-            }
-            None => {}
+        if !written.starts_with('\'') && has_reference(written) && has_reference(&value) {
+            variables.with_references.insert(name.to_owned());
         }
         variables.values.insert(name.to_owned(), value);
         rest = after_value;
@@ -147,15 +105,15 @@ fn name(text: &str) -> Result<&str, &'static str> {
     Ok(name)
 }
 
-fn value(text: &str, is_expanded: bool) -> Parsed<'_> {
+fn value(text: &str) -> Parsed<'_> {
     let trimmed = text.trim_start_matches(BLANKS);
     let (value, after) = if let Some(quoted) = trimmed.strip_prefix('\'') {
         let (value, after) = quoted.split_once('\'').ok_or("its quote is never closed")?;
         (value.to_owned(), after)
     } else if let Some(quoted) = trimmed.strip_prefix('"') {
-        double_quoted(quoted, is_expanded)?
+        double_quoted(quoted)?
     } else {
-        return unquoted(text, is_expanded);
+        return unquoted(text);
     };
     let (trailing, rest) = split_line(after);
     let trailing = trailing.trim_start_matches(BLANKS);
@@ -165,30 +123,22 @@ fn value(text: &str, is_expanded: bool) -> Parsed<'_> {
     Ok((value, rest))
 }
 
-fn unquoted(text: &str, is_expanded: bool) -> Parsed<'_> {
+fn unquoted(text: &str) -> Parsed<'_> {
     let (line, rest) = split_line(text);
     let comment = [" #", "\t#"].into_iter().filter_map(|start| line.find(start)).min();
     let value = line[..comment.unwrap_or(line.len())].trim_matches(BLANKS);
-    if value.contains("${") && !is_expanded {
-        Err(NOT_EXPANDED)
-    } else {
-        Ok((value.to_owned(), rest))
-    }
+    if value.contains("${") { Err(NOT_EXPANDED) } else { Ok((value.to_owned(), rest)) }
 }
 
 /// Returns the value, and the text after its closing quote.
-fn double_quoted(text: &str, is_expanded: bool) -> Parsed<'_> {
+fn double_quoted(text: &str) -> Parsed<'_> {
     let mut value = String::new();
     let mut rest = text.chars();
     while let Some(next) = rest.next() {
         let escape = ESCAPES.iter().find(|(letter, _)| rest.as_str().starts_with(*letter));
         match (next, escape) {
             ('"', _) => return Ok((value, rest.as_str())),
-            ('$', _) if rest.as_str().starts_with('{') && !is_expanded => return Err(NOT_EXPANDED),
-            ('\\', Some(('$', _))) if is_expanded => {
-                value.push_str(LITERAL_DOLLAR);
-                rest.next();
-            }
+            ('$', _) if rest.as_str().starts_with('{') => return Err(NOT_EXPANDED),
             ('\\', Some((_, meaning))) => {
                 value.push(*meaning);
                 rest.next();

@@ -36,7 +36,9 @@ impl ImageRules {
 
 impl Image {
     /// Volumes such as `/dev/shm` hold no data.
-    fn all_declared(&self) -> BTreeSet<String> {
+    /// Returns all volumes that the image declares.
+    #[must_use]
+    pub fn all_declared(&self) -> BTreeSet<String> {
         let declared = self.config.process.volumes.keys().map(|path| plain(path));
         declared.filter(|path| !is_reserved(path)).collect()
     }
@@ -93,7 +95,9 @@ impl Image {
         doubts
     }
 
-    fn lacks(&self, path: &str) -> bool {
+    /// Whether nothing is at an absolute path.
+    #[must_use]
+    pub fn lacks(&self, path: &str) -> bool {
         let resolved = self.files().resolve(Path::new(path));
         resolved.is_ok_and(|path| matches!(self.files().find(&path), Found::Nothing))
     }

@@ -66,7 +66,7 @@ impl ImageStart {
             name: service.name.clone(),
             is_job: service.job,
             restart: service.restart,
-            aliases: service.host_name.iter().chain(&service.aliases).cloned().collect(),
+            aliases: service.dns_host_name().into_iter().chain(&service.aliases).cloned().collect(),
             mounts: PlacedMount::place_all(self.root.as_path(), bundle, service)?,
             bundle: bundle.clone(),
         });

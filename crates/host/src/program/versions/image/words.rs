@@ -2,22 +2,7 @@
 
 const OPERATORS: &str = "|&;<>$`";
 
-/// Compose has replaced its references already, so only these are no text there.
-const COMPOSE_OPERATORS: &str = "|&;<>";
-
 pub(super) fn split(text: &str) -> Result<Vec<String>, String> {
-    split_refusing(text, OPERATORS)
-}
-
-/// Splits a command of a Compose file. An error quotes no part of it.
-pub fn split_command(text: &str) -> Result<Vec<String>, &'static str> {
-    split_refusing(text, COMPOSE_OPERATORS).map_err(|_reason| {
-        "no shell reads it, but it has an open quote, or one of | & ; < > outside quotes; write \
-         it as a list, such as [sh, -c, '..']"
-    })
-}
-
-fn split_refusing(text: &str, operators: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quote = None;
@@ -30,7 +15,7 @@ fn split_refusing(text: &str, operators: &str) -> Result<Vec<String>, String> {
                 word.get_or_insert_default();
             }
             (None, _) if next.is_ascii_whitespace() => words.extend(word.take()),
-            (None, _) if operators.contains(next) => {
+            (None, _) if OPERATORS.contains(next) => {
                 return Err(format!(
                     "no shell reads an image's --run, but it has `{next}`; quote that, or use \
                      \"sh -c '..'\""
