@@ -5,6 +5,7 @@
 //! CACHE/quorate/images/HASH.tar    what the local Docker has saved, by its ID
 //! CACHE/quorate/images/HASH.name   by the hash of an image's name: the folder last pulled for it
 //! CACHE/quorate/images/unfinished  what is being written; the next command removes it
+//! CACHE/quorate/images/HASH.kept/  the finished blobs of a pull that has failed
 //! ```
 //!
 //! Nothing gets its name there before it was read and checked completely.
@@ -178,11 +179,12 @@ impl Cache {
         let mut registry = Registry::new(name);
         let manifest = registry.find_manifest()?;
         let hash = manifest.digest.to_string();
+        let kept = self.folder.join(format!("{hash}.kept"));
         let image = self.entry(&hash, |folder| {
             caller.note(&format!("pulling {name}"));
             let others = Vec::from_iter(fs::read_dir(&self.folder)?.flatten().map(|it| it.path()));
-            registry.download(&manifest, folder, &others, caller)
+            registry.download(&manifest, [folder, &kept], &others, caller)
         })?;
-        Ok((hash, image))
+        remove(&kept).and(Ok((hash, image)))
     }
 }

@@ -5,7 +5,8 @@ use crate::{
     reference::{Reference, is_loopback},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use docker_credential::DockerCredential;
+use docker_credential::{CredentialRetrievalError, DockerCredential};
+use indicatif::ProgressBar;
 use quorate_client::Authorities;
 use quorate_host::program::{Image, parse_digest};
 use quorate_proof::sha256;
@@ -14,9 +15,10 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{
     fs::{self, File},
-    io::{self, Read},
+    io::{self, ErrorKind, Read, Seek as _},
     path::{Path, PathBuf},
     sync::Arc,
+    thread,
     time::Duration,
 };
 use ureq::{
@@ -28,6 +30,15 @@ use ureq::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
+/// A download ends after so many tries that have got no further. The pause between them doubles.
+const TRIES_MAX: u32 = 5;
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+
+/// The kind of an error that another try may not have.
+const PASSING: ErrorKind = ErrorKind::ConnectionAborted;
+
+const USE_DOCKER: &str = "or run `docker pull`, whose image is then used";
+
 const BLOBS: &str = "blobs/sha256";
 
 const ACCEPT: &str = "application/vnd.oci.image.index.v1+json, \
@@ -77,6 +88,8 @@ pub(crate) struct Registry<'a> {
     agent: Agent,
     url: String,
     authorization: Option<String>,
+    /// Why the login of `docker login` could not be read.
+    login_problem: Option<String>,
 }
 
 fn refuse<T>(reason: impl ToString) -> io::Result<T> {
@@ -145,21 +158,23 @@ impl<'a> Registry<'a> {
     }
 
     /// Logs in whenever the registry asks, because a token may expire during a download.
-    fn get(&mut self, path: &str) -> io::Result<Response<Body>> {
+    fn get(&mut self, path: &str, offset: u64) -> io::Result<Response<Body>> {
         let send = |registry: &Self| {
             let mut request = registry.agent.get(format!("{}/{path}", registry.url));
             if let Some(authorization) = &registry.authorization {
                 request = request.header("authorization", authorization);
             }
-            let sent = request.header("accept", ACCEPT).call();
-            sent.or_else(|error| refuse(format!("the registry cannot be reached: {error}")))
+            if offset > 0 {
+                request = request.header("range", format!("bytes={offset}-"));
+            }
+            request.header("accept", ACCEPT).call().map_err(unreachable)
         };
         let mut response = send(self)?;
         if response.status() == StatusCode::UNAUTHORIZED {
             self.authorization = self.authorize(&response)?;
             response = send(self)?;
         }
-        check_status(response)
+        self.check_status(response)
     }
 
     fn check_status(&self, response: Response<Body>) -> io::Result<Response<Body>> {
@@ -235,7 +250,7 @@ impl<'a> Registry<'a> {
         let mut expected = self.reference.digest;
         // An index may name another one.
         for _depth in 0..3 {
-            let bytes = read_document(self.get(&format!("manifests/{version}"))?)?;
+            let bytes = read_document(self.get(&format!("manifests/{version}"), 0)?)?;
             let digest = sha256(&bytes);
             if expected.is_some_and(|expected| expected != digest) {
                 return refuse(format!(
@@ -256,11 +271,12 @@ impl<'a> Registry<'a> {
         refuse(format!("the registry has no such image for linux/{}", Image::own_architecture()))
     }
 
-    /// Writes an image to a new OCI folder. It shares the blobs that the `others` have.
+    /// Writes an image to a new OCI folder. It shares the blobs that the `others` have. Each new
+    /// one also stays in the folder `kept`, in case a later one fails.
     pub(crate) fn download(
         &mut self,
         Manifest { digest, bytes, blobs }: &Manifest,
-        folder: &Path,
+        [folder, kept]: [&Path; 2],
         others: &[PathBuf],
         caller: &dyn Caller,
     ) -> io::Result<()> {
@@ -269,13 +285,13 @@ impl<'a> Registry<'a> {
             return refuse(format!("it is larger than {} GiB", Image::BYTES_MAX >> 30));
         }
         fs::create_dir_all(folder.join(BLOBS))?;
+        fs::create_dir_all(kept.join(BLOBS))?;
         let bar = caller.progress_bar(total);
         for (digest, length) in blobs {
             let name = Path::new(BLOBS).join(digest.to_string());
             let path = folder.join(&name);
             let has_it = |other: &&PathBuf| {
-                let file = File::open(other.join(&name));
-                file.and_then(|file| copy_checked(file, io::sink(), *length, digest)).is_ok()
+                File::open(other.join(&name)).and_then(hash_of).is_ok_and(|it| it == *digest)
             };
             let is_shared = others
                 .iter()
@@ -285,8 +301,9 @@ impl<'a> Registry<'a> {
                 bar.inc(*length);
                 continue;
             }
-            let body = self.get(&format!("blobs/sha256:{digest}"))?.into_body().into_reader();
-            copy_checked(bar.wrap_read(body), File::create_new(path)?, *length, digest)?;
+            self.download_blob(digest, *length, &mut File::create_new(&path)?, &bar)?;
+            // This only saves time.
+            let _ = fs::hard_link(path, kept.join(name));
         }
         bar.finish_and_clear();
         fs::write(folder.join(BLOBS).join(digest.to_string()), bytes)?;
@@ -334,15 +351,23 @@ impl<'a> Registry<'a> {
     }
 }
 
-fn check_status(response: Response<Body>) -> io::Result<Response<Body>> {
-    let remedy = match response.status().as_u16() {
-        200 => return Ok(response),
-        401 | 403 => "check the name, and run `docker login` if the image is private",
-        404 => "check the name and the tag",
-        429 => "wait, or run `docker login`",
-        _ => "try again later",
+fn unreachable(error: ureq::Error) -> io::Error {
+    let reason = format!("the registry cannot be reached: {error}; try again, {USE_DOCKER}");
+    io::Error::new(PASSING, reason)
+}
+
+/// Returns `None` if the user has no login. A helper's output could have the password.
+fn login_problem(error: &CredentialRetrievalError) -> Option<String> {
+    let reason = match error {
+        CredentialRetrievalError::NoCredentialConfigured
+        | CredentialRetrievalError::ConfigNotFound => return None,
+        CredentialRetrievalError::HelperFailure { stdout, .. } if stdout.contains("not found") => {
+            return None;
+        }
+        CredentialRetrievalError::HelperFailure { helper, .. } => format!("{helper} has failed"),
+        other => other.to_string(),
     };
-    refuse(format!("the registry answers {}; {remedy}", response.status()))
+    Some(format!("the login of `docker login` cannot be read: {reason}"))
 }
 
 fn hash_of(file: File) -> io::Result<Digest> {
@@ -357,18 +382,14 @@ fn copy(
     hash: &mut Sha256,
 ) -> io::Result<()> {
     let mut from = from.take(length);
-    let mut hash = Sha256::default();
     let mut buffer = vec![0; 256 << 10];
     while from.limit() > 0 {
-        let read = match from.read(&mut buffer) {
-            Ok(0) | Err(_) => return refuse("the download was cut short; try again"),
-            Ok(read) => &buffer[..read],
+        let Ok(count @ 1..) = from.read(&mut buffer) else {
+            let reason = "the download was cut short; try again, which keeps the finished layers";
+            return Err(io::Error::new(PASSING, reason));
         };
-        hash.update(read);
-        to.write_all(read)?;
-    }
-    if hash.finish() != *digest {
-        return refuse(format!("the registry's blob does not have its digest, sha256:{digest}"));
+        hash.update(&buffer[..count]);
+        to.write_all(&buffer[..count])?;
     }
     Ok(())
 }

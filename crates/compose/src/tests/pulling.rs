@@ -11,6 +11,10 @@ use std::{
 enum Fault {
     Nothing,
     Cut,
+    /// Each connection breaks after a part of what was asked for.
+    Flaky,
+    /// The first one does, and `Range` means nothing.
+    CutOnce,
     OtherBytes,
     Down,
 }
@@ -21,6 +25,8 @@ struct Registry {
     blobs: BTreeMap<String, Vec<u8>>,
     index: String,
     fault: Mutex<Fault>,
+    /// How many bytes of blobs it has sent.
+    sent: Mutex<usize>,
 }
 
 impl Registry {
@@ -59,7 +65,7 @@ impl Registry {
         let has_token = head.iter().any(|line| line.ends_with("Bearer tea"));
         let fault = *self.fault.lock().unwrap();
         let challenge = format!("www-authenticate: Bearer realm=\"http://{}/token\"", self.address);
-        let (status, mut body) = match self.blobs.get(last).cloned() {
+        let (mut status, mut body) = match self.blobs.get(last).cloned() {
             _ if fault == Fault::Down => ("503 Down".to_owned(), Vec::new()),
             _ if path.starts_with("/token") => ("200 OK".into(), br#"{"token": "tea"}"#.into()),
             Some(blob) if path.starts_with("/store/") && !has_token => ("200 OK".into(), blob),
@@ -78,10 +84,15 @@ impl Registry {
         }
         let length = body.len();
         match fault {
-            Fault::Cut if body == LAYER => body.truncate(9),
-            Fault::OtherBytes if body == LAYER => body[9] = 1,
+            Fault::Cut | Fault::CutOnce if is_layer => body.truncate(9),
+            Fault::Flaky if is_layer => body.truncate(150),
+            Fault::OtherBytes if is_layer => body[9] = 1,
             _ => {}
         }
+        if is_layer && fault == Fault::CutOnce {
+            *self.fault.lock().unwrap() = Fault::Nothing;
+        }
+        *self.sent.lock().unwrap() += if path.starts_with("/store/") { body.len() } else { 0 };
         let head = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close");
         // A client may leave without the body.
         let _ = client.write_all(&[head.as_bytes(), b"\r\n\r\n", &body].concat());
@@ -94,7 +105,7 @@ impl Registry {
 }
 
 #[test]
-fn an_image_is_pulled_once_and_a_failure_leaves_nothing_in_the_cache() {
+fn an_image_is_pulled_once_and_a_failure_leaves_only_checked_blobs_in_the_cache() {
     let registry = Registry::start();
     let desktop = Desktop::new();
     for (keys, fault, refusal) in [
@@ -106,9 +117,11 @@ fn an_image_is_pulled_once_and_a_failure_leaves_nothing_in_the_cache() {
     ] {
         let found = registry.pull(&desktop, keys, fault).unwrap_err();
         assert!(found.starts_with("the image of \"web\"") && found.contains(refusal), "{found}");
-        assert_eq!(desktop.path(".cache/quorate/images").read_dir().unwrap().count(), 1);
+        assert_eq!(desktop.path(".cache/quorate/images").read_dir().unwrap().count(), 2);
     }
-    let pulled = registry.pull(&desktop, "", Fault::Nothing).unwrap();
+    *registry.sent.lock().unwrap() = 0;
+    let pulled = registry.pull(&desktop, "", Fault::Flaky).unwrap();
+    assert_eq!(*registry.sent.lock().unwrap(), LAYER.len(), "nothing is sent twice");
     let bar = desktop.bars.lock().unwrap().pop().unwrap();
     assert!(bar.is_finished() && bar.length() > Some(LAYER.len() as u64));
     assert!(desktop.notes().contains(&pulled.images["web"].archive.id.hash().to_string()));
@@ -120,7 +133,7 @@ fn an_image_is_pulled_once_and_a_failure_leaves_nothing_in_the_cache() {
     }
     let layer = pulled.images["web"].archive.path.join(format!("blobs/sha256/{}", sha256(&LAYER)));
     fs::write(&layer, "damaged").unwrap();
-    registry.pull(&desktop, "", Fault::Nothing).unwrap();
+    registry.pull(&desktop, "", Fault::CutOnce).unwrap();
     assert_eq!(fs::read(layer).unwrap(), LAYER);
 }
 
