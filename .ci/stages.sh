@@ -446,13 +446,22 @@ has_mariadb() {
         { { command -v busybox && command -v mawk; } > /dev/null || install_package busybox mawk; }
 }
 
+# Only the superuser can run the programs of another Debian.
+has_newer_mariadb() {
+    [ "$(id -u)" = 0 ] && { command -v mmdebstrap > /dev/null || install_package mmdebstrap; } &&
+        { [ -x "$LOGS/trixie/usr/sbin/mariadbd" ] ||
+            mmdebstrap -q --variant=essential --include=mariadb-server,mawk trixie "$LOGS/trixie"; }
+}
+
 # Dumps and loads random databases with the built-in scripts.
 stage_dumps() {
     has_postgres || skipped "PostgreSQL cannot be installed"
     has_mariadb || skipped "MariaDB, BusyBox or mawk is missing"
-    local database count=0 dumped
+    local database count=0 dumped options
     for database in postgres mariadb; do
-        python3 "tests/dumps/$database.py" --seeds 1..50 | tee "$LOGS/dumped.log"
+        options=(--seeds 1..50)
+        if [ $database = mariadb ] && has_newer_mariadb; then options+=(--newer "$LOGS/trixie"); fi
+        python3 "tests/dumps/$database.py" "${options[@]}" | tee "$LOGS/dumped.log"
         dumped=$(sed -n 's/^executed: \([0-9]*\) databases dumped$/\1/p' "$LOGS/dumped.log")
         count=$((count + dumped))
     done

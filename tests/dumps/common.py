@@ -56,6 +56,7 @@ class Workspace:
         self.folder = folder
         self.user = pwd.getpwnam("nobody") if os.getuid() == 0 else None
         self.dumped = 0
+        self.prefix: list[str] = []
         self.give(folder)
         self.temporary = self.new_folder("tmp")
 
@@ -80,7 +81,17 @@ class Workspace:
         if not self.user:
             return command
         ids = [f"--reuid={self.user.pw_uid}", f"--regid={self.user.pw_gid}", "--clear-groups"]
-        return [shutil.which("setpriv", path=SYSTEM_PATH) or "setpriv", *ids, *command]
+        return [*self.prefix, shutil.which("setpriv", path=SYSTEM_PATH) or "setpriv", *ids, *command]
+
+    @contextmanager
+    def programs_of(self, root: Path) -> Iterator[None]:
+        """Gives each command the `/usr` of another system. Only the superuser can do that."""
+        mount = 'mount --bind "$0/usr" /usr && exec "$@"'
+        self.prefix = ["unshare", "--mount", "sh", "-c", mount, str(root.resolve())]
+        try:
+            yield
+        finally:
+            self.prefix = []
 
     def variables(self, further: Mapping[str, str] | None = None) -> dict[str, str]:
         usual = {"PATH": SYSTEM_PATH, "HOME": str(self.folder), "TMPDIR": str(self.temporary)}

@@ -1,4 +1,4 @@
-"""Tests `mariadb-2.sh`: a dump loads exactly what was there, or fails and names the object.
+"""Tests `mariadb-3.sh`: a dump loads exactly what was there, or fails and names the object.
 
 Each seed creates random schemas with rows of every built-in type. The comparison reads every
 definition and every value, and does not use the script's fingerprint.
@@ -36,6 +36,7 @@ from common import (
 
 FIRST = "mariadb.sh"
 SECOND = "mariadb-2.sh"
+NEWEST = "mariadb-3.sh"
 
 # No failure may print this value, and no dump may keep it once it is deleted.
 SECRET = "private-note"
@@ -136,7 +137,7 @@ class Database:
         with self.running():
             return read_everything(self)
 
-    def try_script(self, verb: str, script: str = SECOND) -> str:
+    def try_script(self, verb: str, script: str = NEWEST) -> str:
         """Returns the line of the script's failure, or an empty text."""
         command = shlex.join(["docker-entrypoint.sh", "mariadbd", *self.options])
         ended = self.space.run_script(
@@ -149,7 +150,7 @@ class Database:
         require(SECRET not in output, f"{verb} has printed a value: {output}")
         require(bool(output) == bool(ended.returncode), f"{verb} ends with {ended}")
         require(output.count("\n") <= 1, f"{verb} has printed several lines: {output}")
-        if script == SECOND:
+        if script != FIRST:
             require(not list(self.space.temporary.iterdir()), f"{verb} has left temporary files")
         else:
             for folder in self.space.temporary.iterdir():
@@ -158,7 +159,7 @@ class Database:
             self.space.dumped += 1
         return output
 
-    def script(self, verb: str, script: str = SECOND) -> None:
+    def script(self, verb: str, script: str = NEWEST) -> None:
         failure = self.try_script(verb, script)
         require(not failure, f"{verb} of {script} has failed: {failure}")
 
@@ -676,6 +677,38 @@ def a_dump_of_another_release_is_upgraded(lab: Lab) -> None:
         require(len(database.rows("select * from shop.a_outer")) == 3, "the view has other rows")
 
 
+VERSIONED = """create table prices (id int primary key, cents int) with system versioning;
+create table named (id int, row_start timestamp(6) as row start, row_end timestamp(6) as row end,
+    period for system_time (row_start, row_end)) with system versioning;
+insert prices values (1, 10), (2, 20); update prices set cents = 11 where id = 1;
+insert named (id) values (1), (2); delete from named where id = 1;"""
+
+
+def a_dump_of_the_second_script_loads(lab: Lab) -> None:
+    database = lab.create(VERSIONED)
+    before = database.read()
+    database.script("save", SECOND)
+    database.script("load")
+    database.require_unchanged(before)
+
+
+def a_versioned_table_keeps_its_current_rows_in_a_newer_release(lab: Lab, root: Path) -> None:
+    shown = """select id, cents from shop.prices; select id from shop.named;
+        select count(*) from shop.prices for system_time all"""
+    database = lab.create(VERSIONED)
+    older = database.copy()
+    database.script("save")
+    older.script("save", SECOND)
+    with lab.space.programs_of(root):
+        require_named(older.try_script("load"), "deploy mariadb-3 with the old image first")
+        for verb in ("load", "save", "load"):
+            database.script(verb)
+        with database.running():
+            require(database.rows("select version()")[0][0] >= "11.5", "the release is too old")
+            rows = database.rows(shown)
+    require(rows == [["1", "11"], ["2", "20"], ["2"], ["3"]], f"the tables have {rows}")
+
+
 def a_note_leaves_the_first_script_alone(lab: Lab) -> None:
     noted = lab.create(PLAIN)
     before = noted.read()
@@ -689,7 +722,7 @@ def a_note_leaves_the_first_script_alone(lab: Lab) -> None:
     noted.script("compare")
     require(not (noted.data / "quorate-note").exists(), "the note is still there")
 
-    # The second script loads the other dump, which has no note to compare.
+    # The newest script loads the other dump, which has no note to compare.
     plain.script("load")
     files = hash_files(plain.data)
     plain.script("compare")
@@ -717,16 +750,22 @@ FIXED_CHECKS = [
     a_save_names_the_folders_that_it_cannot_see,
     a_load_that_differs_names_the_object,
     a_dump_of_another_release_is_upgraded,
+    a_dump_of_the_second_script_loads,
     a_note_leaves_the_first_script_alone,
     a_note_shows_what_the_first_script_changes,
 ]
 
 
 def main() -> int:
-    options = option_parser(__doc__, "1..3").parse_args()
+    parser = option_parser(__doc__, "1..3")
+    parser.add_argument("--newer", type=Path, metavar="DIR", help="a Debian 13 with MariaDB")
+    options = parser.parse_args()
     with workspace() as space:
         lab = Lab(space, options.bin)
         checks = [(check.__name__.replace("_", " "), partial(check, lab)) for check in FIXED_CHECKS]
+        if options.newer:
+            upgrade = a_versioned_table_keeps_its_current_rows_in_a_newer_release
+            checks.append((upgrade.__name__.replace("_", " "), partial(upgrade, lab, options.newer)))
         checks += [(f"seed {seed}", partial(check_seed, lab, seed)) for seed in options.seeds]
         return run_checks(space, checks, options.only)
 

@@ -114,6 +114,7 @@ impl Check<'_> {
         let Some((warning, runs)) = runs.as_ref().and_then(differing_files).zip(runs) else {
             return verdict;
         };
+        notes.extend(databases::note_on(databases));
         let is_log = |path: &&PathBuf| runs[0].has_appended_text(path);
         let may_fix = !matches!(verdict, Some(Err(_)));
         if let Some(problem) = dump_problem.filter(|_problem| may_fix) {

@@ -11,6 +11,13 @@ use std::{
 /// A file that only this database has, and its script.
 const MARKS: [(&str, &str); 2] = [("global/pg_control", "postgres"), ("ibdata1", "mariadb")];
 
+/// MySQL has this file beside its `ibdata1`, and no built-in script.
+const MYSQL_MARK: &str = "mysql.ibd";
+
+const MYSQL_NOTE: &str = "MySQL's files differ between members, and no built-in dump script reads \
+    them, so the log is never pruned or erased; write your own script, or use MariaDB (see \
+    docs/tasks/database.md)";
+
 /// Returns such files in the folder of an instance that has stopped.
 pub(super) fn find_marks(home: &Path) -> Vec<PathBuf> {
     let (mut folders, mut marks) = (vec![PathBuf::from("work")], Vec::new());
@@ -20,11 +27,17 @@ pub(super) fn find_marks(home: &Path) -> Vec<PathBuf> {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 folders.push(path);
             } else if MARKS.iter().any(|(mark, _script)| path.ends_with(mark)) {
-                marks.push(path);
+                let of_mysql = path.with_file_name(MYSQL_MARK);
+                marks.push(if home.join(&of_mysql).exists() { of_mysql } else { path });
             }
         }
     }
     marks
+}
+
+/// Says what a database without a built-in script needs.
+pub(super) fn note_on(marks: &[PathBuf]) -> Option<String> {
+    marks.iter().any(|mark| mark.ends_with(MYSQL_MARK)).then(|| MYSQL_NOTE.to_owned())
 }
 
 /// Adds a script for each image that has such a file and no script. Returns whether it has.
@@ -65,6 +78,18 @@ fn owner_of<'a>(spec: &'a ProgramSpec, file: &Path) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mysql_gets_a_note_and_not_the_script_of_mariadb() {
+        let home = tempfile::tempdir().unwrap();
+        fs::create_dir(home.path().join("work")).unwrap();
+        for (file, is_mysql) in [("work/ibdata1", false), ("work/mysql.ibd", true)] {
+            fs::write(home.path().join(file), "").unwrap();
+            let marks = find_marks(home.path());
+            assert_eq!(note_on(&marks).is_some(), is_mysql);
+            assert_eq!(add_to(&mut ProgramSpec::default(), marks.iter()), !is_mysql);
+        }
+    }
 
     #[test]
     fn a_database_gets_its_script_once_and_only_in_edition_4() {

@@ -35,6 +35,7 @@
 //!   database whose name sorts later.
 //! - It drops the statistics of `ANALYZE TABLE .. PERSISTENT`, because `mysql.column_stats` can
 //!   hold values of deleted rows.
+//! - A current row of a versioned table ends where the server that loads it says.
 
 use quorate_proof::sha256;
 use quorate_types::Digest;
@@ -60,12 +61,13 @@ macro_rules! script {
 }
 
 /// Within a family, the oldest comes first.
-pub(crate) static ALL: [BuiltInScript; 5] = [
+pub(crate) static ALL: [BuiltInScript; 6] = [
     script!("postgres", 1, 0, "postgres.sh"),
     script!("postgres", 2, 5, "postgres-2.sh"),
     script!("postgres", 3, 6, "postgres-3.sh"),
     script!("mariadb", 1, 0, "mariadb.sh"),
     script!("mariadb", 2, 5, "mariadb-2.sh"),
+    script!("mariadb", 3, 6, "mariadb-3.sh"),
 ];
 
 impl BuiltInScript {

@@ -192,9 +192,9 @@ mod tests {
         }
         let named = |name| DumpScript::named(Path::new(name)).unwrap();
         assert_eq!(named("MariaDB").asked_name(), "mariadb");
-        assert_eq!(named("mariadb-2").asked_name(), named("mariadb").hash().to_string());
-        assert_eq!(named("mariadb-1").checker(), Some(named("mariadb-2")));
-        assert_eq!(named("mariadb-2").checker(), None);
+        assert_eq!(named("mariadb-3").asked_name(), named("mariadb").hash().to_string());
+        assert_eq!(named("mariadb-1").checker(), Some(named("mariadb-3")));
+        assert_eq!(named("mariadb-3").checker(), None);
     }
 
     #[test]
@@ -202,9 +202,11 @@ mod tests {
         let hashes = [
             "49200cdd6418d104ec93cf9dacee26e08ceb33b446f4b6451f006a8d86f302e1",
             "9f684dd2e03c2aa921329ed7b0a8d060bcee5f862e8a4f4eed7653a954d30ed5",
+            "83016f28168a0c27e3ded63ebbcc3be73d81b286024444a80bea0138f02bfb57",
+            "8a551eba3cd73e4898452ea8f39c15136c7584d78613f2aa35f0decf9ba4e92d",
         ];
         let hash = |name| DumpScript::named(Path::new(name)).unwrap().hash().to_string();
-        assert_eq!(["postgres-1", "mariadb-1"].map(hash), hashes);
+        assert_eq!(["postgres-1", "mariadb-1", "postgres-2", "mariadb-2"].map(hash), hashes);
     }
 
     #[test]
