@@ -436,6 +436,23 @@ stage_services() {
         "commands of services in other languages"
 }
 
+# Reads small projects with `pack` and with Docker Compose, which needs no engine for that.
+stage_compose() {
+    local docker=$LOGS/docker/bin/docker-compose
+    command -v micromamba > /dev/null || skipped "micromamba is not installed"
+    [ -x "$docker" ] ||
+        micromamba create --quiet --yes --prefix "$LOGS/docker" -c conda-forge docker-compose=5.5
+    python3 -B tests/compose/compare.py "$BUILT/debug/quorate" "$docker"
+}
+
+# Sends mail through a Postfix of its own, which only the superuser can start.
+stage_postfix() {
+    [ "$(id -u)" = 0 ] || skipped "it needs the superuser"
+    [ -x /usr/sbin/postfix ] || DEBIAN_FRONTEND=noninteractive install_package postfix ssl-cert ||
+        skipped "Postfix cannot be installed"
+    python3 -B tests/mail/postfix.py "$BUILT/debug/quorate" 9700
+}
+
 has_postgres() {
     command -v postgres > /dev/null || ls /usr/lib/postgresql/*/bin/postgres > /dev/null ||
         install_package postgresql
