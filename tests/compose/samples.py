@@ -161,7 +161,7 @@ entrypoint: >
         "a second file",
         {
             "compose.yaml": one(
-                """environment: [A=1, B=1, C=1]
+                """environment: {A: 1, B: 1, C: 1}
 command: [a]
 entrypoint: [b]
 user: root
@@ -253,6 +253,21 @@ include:
 services:
   web: {image: shop, volumes: ["rows:/rows:ro"], environment: ["OWN=${OWN:-unset}"]}
   db: {user: changed}
+""",
+        },
+    ),
+    Sample(
+        "one service in several included files",
+        {
+            ".env": "COMPOSE_PROJECT_NAME=\n",
+            "one.yaml": one("user: one\nenvironment: [A=one, NAME=$COMPOSE_PROJECT_NAME]"),
+            "two.yaml": one("user: two\nenvironment: [A=two, B=two]"),
+            "compose.yaml": """name: shop
+include: [one.yaml, two.yaml]
+services:
+  base: {image: shop, user: base, environment: [A=base, B=base, C=base]}
+  web: {extends: base}
+  worker: {extends: web}
 """,
         },
     ),

@@ -1,4 +1,5 @@
-//! Lays a Compose file onto a tree, with the files that it includes and the services that it extends.
+//! Lays a Compose file onto a tree, with the files that it includes and the services that it
+//! extends.
 //!
 //! A file's paths start at its own folder. They are rewritten to start at the project's.
 
@@ -81,7 +82,8 @@ impl<'a> Loader<'a> {
         let mut below = empty(&file.tree.place);
         let includes = Node::map(&below.place, file.tree.take("include").map(named("include")));
         let report = Report::default();
-        for include in report.item(&includes).items_of("include") {
+        // As in Docker, an earlier one wins.
+        for include in report.item(&includes).items_of("include").into_iter().rev() {
             if let Some(included) = self.include(&include, base) {
                 merge::lay_over(&mut below, included, &[]);
             }
@@ -101,7 +103,7 @@ impl<'a> Loader<'a> {
         let place = &file.tree.place;
         let bases = (!bases.is_empty()).then(|| Node::map(place, bases));
         let bases = Node::map(place, bases.map(named("services")));
-        [below, bases, file.tree].into_iter().for_each(|layer| merge::lay_over(onto, layer, &[]));
+        [bases, below, file.tree].into_iter().for_each(|layer| merge::lay_over(onto, layer, &[]));
     }
 
     /// Returns where a file is, if the project may read it.
@@ -233,7 +235,7 @@ impl<'a> Loader<'a> {
         self.open.pop();
         let further = further.transpose()?.flatten();
         let mut base = empty(&extends.place);
-        for layer in [below, further.as_ref(), own].into_iter().flatten() {
+        for layer in [further.as_ref(), below, own].into_iter().flatten() {
             let layer = self.variables.budget.copy(layer).map_err(problem)?;
             merge::lay_over(&mut base, layer, &["services", name]);
         }
@@ -267,7 +269,7 @@ fn move_paths(tree: &mut Node, base: &Path) -> Size {
     let mut grown = Size::default();
     let mut move_one = |node: &mut Node| {
         if let Value::Text(path) = &mut node.value
-            && !path.starts_with(['/', '~'])
+            && path.starts_with(|first| first != '/' && first != '~')
         {
             *path = Path::new(".").join(base).join(&*path).to_string_lossy().into_owned();
             grown.bytes += base.as_os_str().len();

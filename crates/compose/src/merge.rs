@@ -1,6 +1,9 @@
 //! Lays a later Compose file over the earlier ones. Both are in the long syntax.
 
-use crate::tree::{Layering, Node, Value};
+use crate::{
+    mounts::MOUNTS_MAX,
+    tree::{Layering, Node, Value},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Mappings merge, lists append, and anything else is replaced. `keys` lead to both nodes.
@@ -45,7 +48,10 @@ fn merge_children(
 
 /// A mount replaces an earlier one with the same target.
 fn append(items: &mut Vec<Node>, later: Vec<Node>, keys: &[&str]) {
-    if let ["services", _, kind @ ("volumes" | "secrets" | "configs" | "tmpfs")] = keys {
+    if let ["services", _, kind @ ("volumes" | "secrets" | "configs" | "tmpfs")] = keys
+        // A longer list is refused, and each further file would go through all of it.
+        && items.len() <= MOUNTS_MAX
+    {
         let target = |item: &Node| target_of(item, kind);
         let replaced = BTreeSet::from_iter(later.iter().filter_map(target));
         items.retain(|item| !target(item).is_some_and(|it| replaced.contains(&it)));

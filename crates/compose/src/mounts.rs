@@ -24,7 +24,7 @@ const MAY_BE_DATA: &str = "the files of these folders enter the version, which i
 const OF_MACHINE: &str = "/ /dev /dev/* /proc /proc/* /sys /sys/* /run /run/* /var/run /var/run/*";
 
 /// Of each kind. A version takes fewer, and says so.
-const MOUNTS_MAX: usize = 100;
+pub(crate) const MOUNTS_MAX: usize = 100;
 
 const TIME_ZONE: &str = "/etc/localtime /etc/timezone";
 

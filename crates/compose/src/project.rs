@@ -65,6 +65,7 @@ impl Project {
 
 /// Sets the project's variable from the last `name`, unless the shell or `.env` has it.
 fn name_project(trees: &[Node], variables: &mut Variables) {
+    variables.forget_if_empty(PROJECT_NAME);
     if variables.setting(PROJECT_NAME).is_none()
         && let Some(written) = trees.iter().rev().find_map(|tree| tree.get("name")?.text())
         && let Ok(name) = variables.expand(written)

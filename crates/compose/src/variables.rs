@@ -91,6 +91,12 @@ impl Variables {
         }
     }
 
+    pub(crate) fn forget_if_empty(&mut self, name: &str) {
+        for values in self.of_files.iter_mut().chain([&mut self.shell]) {
+            values.retain(|other, value| other != name || !value.is_empty());
+        }
+    }
+
     /// Returns a variable whose value enters no version.
     pub(crate) fn setting(&self, name: &str) -> Option<&String> {
         self.shell.get(name).or_else(|| self.of_files.iter().find_map(|file| file.get(name)))

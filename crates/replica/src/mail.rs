@@ -37,7 +37,7 @@
 //! - **A mail's call.** It is the last one that began before the mail was written. Mail of a start
 //!   belongs to the first call, and that of a switch's clean stop to the last. Mail of any other
 //!   stop is dropped. From edition 6 on, a further image's mail belongs to the last call before
-//!   which the program has rested, or else to the first call an hour after that one.
+//!   which the program has rested, or else to the first call 12 hours after that one.
 //! - **A recipient's ID.** It is (the entry's time: u64, tag: 16 bytes, number: u32). The tag
 //!   begins the HMAC-SHA-256 of the entry's index, a space and the address in lower case. The key
 //!   is `quorate-mail/1` and the program's secret. The number counts that call's earlier mails to

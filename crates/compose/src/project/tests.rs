@@ -239,7 +239,8 @@ proptest! {
     #[test]
     fn a_written_tree_is_read_as_it_was(node in any_tree()) {
         let file = format!("{{\"x\": {}}}", show(&node).replace("\\'", "'"));
-        let parsed = yaml::parse(file.as_bytes(), Place::of(Path::new("")), &mut Budget::default()).unwrap();
+        let place = Place::of(Path::new(""));
+        let parsed = yaml::parse(file.as_bytes(), place, &mut Budget::default()).unwrap();
         prop_assert_eq!(show(parsed.get("x").unwrap()), show(&node));
     }
 

@@ -102,9 +102,11 @@ services:
     ports: [80]
   worker: {extends: web, command: [work], ports: !override []}";
     let flat = "services:
-  web: {SHOP, environment: {A: base, B: own, FROM: common}, command: [serve], tmpfs: /run, ports: [80]}
+  web: {SHOP, environment: {A: base, B: own, FROM: common}, command: [serve], tmpfs: /run,
+    ports: [80]}
   worker: {SHOP, environment: {A: base, B: own, FROM: common}, command: [work], tmpfs: /run}
-  db: {DB, environment: {USER: clerk, STAGE: live}, volumes: ['./store/conf:/etc/db:ro'], tmpfs: /run}";
+  db: {DB, environment: {USER: clerk, STAGE: live},
+    volumes: ['./store/conf:/etc/db:ro'], tmpfs: /run}";
     let [nested, flat] = [nested, flat].map(|yaml| desktop.read(yaml).unwrap());
     assert_eq!(nested.bundle.text(), flat.bundle.text());
     assert!(nested.dumps["db"].as_ref().is_some_and(|script| script.is_built_in()));

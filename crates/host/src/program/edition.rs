@@ -691,8 +691,8 @@ table! {
 
     /// Whether a connection to the address of `--mail` must speak only SMTP.
     ///
-    /// **`MAIL` after an unknown command, which is no empty line.** It gets 554. Before, the text of
-    /// a webhook's request could send a mail.
+    /// **`MAIL` after an unknown command, which is no empty line.** It gets 554. Before, the text
+    /// of a webhook's request could send a mail.
     refuses_stray_mail: Edition(6),
 
     /// Whether a further image's mail belongs to the call at which its long job has begun.

@@ -80,6 +80,9 @@ impl MailBook {
             MailRecord::Slow(id, member, until) => {
                 self.slow.entry(member).or_default().insert(id, until);
             }
+            // No further note would count, so this member would write one for ever.
+            MailRecord::Unnoted(id) | MailRecord::Abandoned(id) | MailRecord::Undeliverable(id)
+                if self.is_noted(&id) => {}
             MailRecord::Unnoted(id) => _ = self.unnoted.insert(id),
             MailRecord::Abandoned(id) => _ = self.abandoned.insert(id),
             MailRecord::Undeliverable(id) => _ = self.undeliverable.insert(id),
@@ -166,14 +169,6 @@ impl MailBook {
 
     pub(super) fn was_slow_elsewhere(&self, id: &MailId, me: ReplicaId) -> bool {
         self.slow.iter().any(|(member, all)| *member != me && all.contains_key(id))
-    }
-
-    /// Records the end of this member's own transfer.
-    pub(super) fn add_own(&mut self, id: MailId, record: fn(MailId) -> MailRecord) {
-        // Another member may have noted it meanwhile, and then no further note would count.
-        if !self.is_noted(&id) {
-            self.add(record(id));
-        }
     }
 
     /// Returns how many of the remembered mails this member has given up, and nobody has sent.

@@ -31,9 +31,10 @@ impl Reply {
         Self { code, enhanced }
     }
 
-    /// Postfix also reports a bad sender at `RCPT`, with 5.1.7 or 5.1.8.
+    /// Postfix also reports a bad sender at `RCPT`, with 5.1.0, 5.1.7 or 5.1.8.
     fn names_bad_recipient(self) -> bool {
-        self.code >= 500 && matches!(self.enhanced, Some((1, detail)) if detail != 7 && detail != 8)
+        self.code >= 500
+            && matches!(self.enhanced, Some((1, detail)) if ![0, 7, 8].contains(&detail))
     }
 }
 
@@ -94,6 +95,7 @@ mod tests {
             (Recipient, 556, "5.1.10 Null MX", Undeliverable),
             (End, 552, "5.3.4 Message file too big", Undeliverable),
             (Recipient, 550, "5.1.8 Sender address rejected", Refused),
+            (Recipient, 550, "5.1.0 Sender address rejected: User unknown", Refused),
             (Recipient, 554, "5.7.1 Relay access denied", Refused),
             (Recipient, 550, "relay not permitted", Refused),
             (Command, 550, "5.1.1 Sender unknown", Refused),

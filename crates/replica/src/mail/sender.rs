@@ -265,13 +265,13 @@ impl MailSender {
         match outcome {
             TransferOutcome::Sent => {
                 self.relay_pause = Duration::ZERO;
-                self.book.add_own(id, MailRecord::Unnoted);
+                self.book.add(MailRecord::Unnoted(id));
             }
             TransferOutcome::Unknown if self.book.was_slow_elsewhere(&id, self.me) => {
-                self.book.add_own(id, MailRecord::Unnoted);
+                self.book.add(MailRecord::Unnoted(id));
             }
-            TransferOutcome::Unknown => self.book.add_own(id, MailRecord::Abandoned),
-            TransferOutcome::Undeliverable => self.book.add_own(id, MailRecord::Undeliverable),
+            TransferOutcome::Unknown => self.book.add(MailRecord::Abandoned(id)),
+            TransferOutcome::Undeliverable => self.book.add(MailRecord::Undeliverable(id)),
             TransferOutcome::Busy | TransferOutcome::Refused => {
                 self.due.retain(|due| *due != id);
                 if let Some(retry) = self.waiting.get_mut(&id) {

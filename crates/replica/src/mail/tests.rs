@@ -317,6 +317,7 @@ fn a_book_survives_its_compaction_and_forgets_only_expired_mail() {
         MailRecord::Horizon(UnixMillis(2)),
         MailRecord::Sent(id(3), ReplicaId(0)),
         MailRecord::Sent(id(4), ReplicaId(1)),
+        MailRecord::Abandoned(id(4)),
         MailRecord::Unnoted(id(5)),
         MailRecord::Abandoned(id(6)),
         MailRecord::Undeliverable(id(7)),

@@ -30,7 +30,7 @@ use tokio::time::sleep;
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// After so long without a rest, a job's mail takes a later call, so that none is born expired.
-const JOB_MS_MAX: u64 = 60 * 60 * 1000;
+const JOB_MS_MAX: u64 = 12 * 60 * 60 * 1000;
 
 /// The entry of a call, and its time.
 type Caller = (Index, UnixMillis);
@@ -168,8 +168,8 @@ mod tests {
     use super::*;
     use std::{collections::BTreeSet, path::PathBuf};
 
-    /// Takes calls with their entries, a `+` if they begin during a job, and mails between them. One
-    /// to `w` is a worker's. Returns the IDs.
+    /// Takes calls with their entries, a `+` if they begin during a job, and mails between them.
+    /// One to `w` is a worker's. Returns the IDs.
     fn ids_of(steps: &str) -> Vec<MailId> {
         let folder = tempfile::tempdir().unwrap();
         let spool = MailSpool::beside(&folder.path().join("program"));
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(ids, ids_of("5 w +6 w a +7 a w 8 w 9"));
         assert_eq!(Vec::from_iter(ids.iter().map(|id| id.time.0 / 60_000)), [5, 5, 5, 6, 7, 8]);
         assert_eq!(ids_of("5 +6 w"), [], "its call may still go unanswered");
-        assert_eq!(ids_of("5 +65 +66 w 67")[0].time.0, 65 * 60_000);
+        assert_eq!(ids_of("5 +724 +725 +726 w 727")[0].time.0, 725 * 60_000);
     }
 
     #[test]
