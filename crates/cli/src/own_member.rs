@@ -21,7 +21,7 @@ pub(crate) fn config() -> Option<PathBuf> {
 pub(crate) fn endpoint(url: Option<&str>, config: Option<&Path>) -> Result<Endpoint, Failure> {
     match (url, config) {
         (None, Some(config)) => listener_of(config)
-            .map_err(|failure| failure.hint(format!("correct ${VARIABLE}, or pass a URL"))),
+            .map_err(|failure| failure.hint(format!("correct --config or ${VARIABLE}, or pass a URL"))),
         _ => Ok(parse_url(url.unwrap_or(LOCAL_GATEWAY))?.endpoint),
     }
 }

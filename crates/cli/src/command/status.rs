@@ -24,7 +24,7 @@ use quorate_gateway::{
 };
 use quorate_host::program::{CALLS_UNDETECTED, Profile, UserRules};
 use quorate_proof::Trust;
-use std::fmt::Write as _;
+use std::{fmt::Write as _, path::PathBuf};
 
 /// The status mentions the agreed time only if it is further ahead of the clock than this.
 const AHEAD_MS_MIN: u64 = 5_000;
@@ -32,6 +32,7 @@ const AHEAD_MS_MIN: u64 = 5_000;
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate status http://127.0.0.1:7400\n  \
+    quorate status --config replica/quorate.toml --check\n  \
     quorate status --output json http://127.0.0.1:7500\n\n\
     A status is one replica's own view of itself and the others. It carries no proof.")]
 pub(crate) struct StatusCommand {
@@ -40,6 +41,9 @@ pub(crate) struct StatusCommand {
     /// A gateway, an operations listener, or a sequencer [default: the member that $QUORATE_CONFIG
     /// names, or else `http://127.0.0.1:7400`]
     url: Option<String>,
+    /// The member's quorate.toml, in place of a URL [default: $QUORATE_CONFIG]
+    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    config: Option<PathBuf>,
     /// Fail unless the member is ready, votes, and has its instance in step. Wait for this before
     /// you restart the next member
     #[arg(long)]
@@ -48,7 +52,8 @@ pub(crate) struct StatusCommand {
 
 impl StatusCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let endpoint = own_member::endpoint(self.url.as_deref(), own_member::config().as_deref())?;
+        let config = self.config.or_else(own_member::config);
+        let endpoint = own_member::endpoint(self.url.as_deref(), config.as_deref())?;
         let authorities = self.cacert.authorities();
         let mut document = block_on(fetch_document(&authorities, &endpoint))??;
         let listed: Vec<_> = serde_json::from_value(document["groups"].clone()).unwrap_or_default();
