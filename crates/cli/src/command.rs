@@ -154,6 +154,26 @@ impl Command {
         }
     }
 
+    /// Returns what it does, if it can take long without printing anything by itself.
+    pub(crate) fn first_phase(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Dev(_) => "starting the cluster",
+            Self::Init(_) | Self::Join(_) | Self::Recover(_) => "writing the member's files",
+            Self::Pack(_) => "packing",
+            Self::Deploy(_) | Self::Exec(_) => "storing the version",
+            Self::Export(_) => "replaying the log, to export the program's files",
+            Self::Propose(_) | Self::Accept(_) | Self::Withdraw(_) | Self::AcceptDifference(_) => {
+                "waiting for the replica"
+            }
+            Self::Verify(_) | Self::Audit(_) => "checking",
+            Self::Snapshot(_) => "backing up",
+            Self::Archive(_) => "archiving",
+            Self::Restore(_) => "restoring",
+            Self::Doctor(_) => "checking the program",
+            _ => return None,
+        })
+    }
+
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         match self {
             Self::Dev(command) => command.run(program, console),

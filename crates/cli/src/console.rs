@@ -1,11 +1,13 @@
 //! Writes to standard output and standard error.
 
-use crate::Failure;
-use indicatif::{ProgressBar, ProgressStyle};
+use crate::{Failure, silence::Activity};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use std::{
     io::{self, ErrorKind, IsTerminal as _, Write as _},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    thread,
+    time::{Duration, Instant},
 };
 
 /// The format of results.
@@ -38,11 +40,49 @@ pub(crate) struct Console {
     write_error: Arc<OnceLock<io::Error>>,
     /// Whether standard output is kept for another program's bytes.
     are_lines_notes: bool,
+    activity: Arc<Mutex<Activity>>,
 }
 
 impl Console {
     pub(crate) fn new(format: OutputFormat) -> Self {
-        Self { format, write_error: Arc::default(), are_lines_notes: false }
+        let activity = Arc::new(Mutex::new(Activity::new(Instant::now())));
+        Self { format, write_error: Arc::default(), are_lines_notes: false, activity }
+    }
+
+    fn activity(&self) -> MutexGuard<'_, Activity> {
+        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins the first phase. From now on, a long silence gets a note, unless results are JSON.
+    pub(crate) fn watch_silence(&self, phase: &str) {
+        if self.is_json() {
+            return;
+        }
+        self.begin_phase(phase);
+        let console = self.clone();
+        // Commands block, so this needs a thread. They also work without it.
+        let _ = thread::Builder::new().spawn(move || {
+            loop {
+                thread::sleep(Duration::from_millis(500));
+                let note = console.activity().note_at(Instant::now());
+                note.into_iter().for_each(|note| console.note(note));
+            }
+        });
+    }
+
+    /// Says what the command is doing, in words that follow "still".
+    pub(crate) fn begin_phase(&self, phase: impl Into<String>) {
+        self.activity().begin(Some(phase.into()), Instant::now());
+    }
+
+    /// Says what has happened last within the phase.
+    pub(crate) fn set_detail(&self, detail: Option<String>) {
+        self.activity().detail = detail;
+    }
+
+    /// Says that the command now serves, or waits for its user.
+    pub(crate) fn end_phase(&self) {
+        self.activity().begin(None, Instant::now());
     }
 
     /// Returns a console that writes its lines to standard error.
@@ -57,11 +97,13 @@ impl Console {
 
     /// Returns a progress bar, which is hidden unless a person is watching.
     pub(crate) fn progress_bar(&self, length: u64, template: &str) -> ProgressBar {
-        if self.is_json() || !io::stderr().is_terminal() {
-            return ProgressBar::hidden();
-        }
         let style = ProgressStyle::with_template(template);
-        ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        let bar = ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        if self.is_json() || !io::stderr().is_terminal() {
+            bar.set_draw_target(ProgressDrawTarget::hidden());
+        }
+        self.activity().on_bar(&bar);
+        bar
     }
 
     /// Writes raw bytes to standard output.
@@ -71,6 +113,7 @@ impl Console {
         if self.is_closed() {
             return;
         }
+        self.activity().on_output(Instant::now());
         let mut out = io::stdout().lock();
         if let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) {
             let _ = self.write_error.set(error);
@@ -110,6 +153,7 @@ impl Console {
 
     /// Writes one line to standard error.
     pub(crate) fn note(&self, text: impl std::fmt::Display) {
+        self.activity().on_output(Instant::now());
         let _ = writeln!(io::stderr().lock(), "{text}");
     }
 

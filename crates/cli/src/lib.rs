@@ -69,6 +69,7 @@ mod saved_member;
 mod session;
 #[cfg(target_os = "linux")]
 mod setup;
+mod silence;
 #[cfg(target_os = "linux")]
 mod sites;
 #[cfg(target_os = "linux")]

@@ -83,6 +83,8 @@ impl Program {
             Err(parse_error) => return print_parse_error(&parse_error),
         };
         let console = Console::new(arguments.output);
+        #[cfg(target_os = "linux")]
+        arguments.command.first_phase().into_iter().for_each(|it| console.watch_silence(it));
         let result = match &self.name_error {
             Some(error) => Err(Failure::usage("service-name", error)),
             None => self
@@ -109,7 +111,10 @@ impl Program {
     ) -> Result<Command, Failure> {
         let files = command.with_compose().map(|it| it.take_files()).transpose()?;
         let files = files.unwrap_or_default();
-        let Some(application) = files.read(console)? else { return Ok(command) };
+        console.set_detail(Some("reading the Compose files and their images".to_owned()));
+        let read = files.read(console);
+        console.set_detail(None);
+        let Some(application) = read? else { return Ok(command) };
         let parser = self.arguments();
         let (further, unknown) =
             crate::setup::compose::further_arguments(&application, &parser, given);

@@ -110,7 +110,11 @@ impl From<Output> for Run {
         Self {
             exit: output.status.code().unwrap(),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            // Only a slow machine gets these notes.
+            stderr: String::from_utf8_lossy(&output.stderr)
+                .split_inclusive('\n')
+                .filter(|line| !line.starts_with("still "))
+                .collect(),
         }
     }
 }

@@ -78,9 +78,10 @@ impl Proposal<'_> {
         print_effects(console, request, &staged);
         request.accept = true;
         for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
-            let vote = self.send_with_hints(endpoint, request);
             let discarded = DiscardedRoutes::among(&request.discard);
-            let voted = rehearsal::explain_wait(vote, &discarded, console).await?;
+            console.begin_phase(rehearsal::phase(&discarded));
+            let voted = self.send_with_hints(endpoint, request).await?;
+            console.begin_phase("waiting for the switch");
             if voted.version != staged.version {
                 let message = "the files changed while they were read";
                 return Err(Failure::failed("deploy-outdated", message));

@@ -3,30 +3,16 @@
 use crate::Console;
 use quorate_gateway::Rehearsal;
 use quorate_host::rehearsal::DiscardedRoutes;
-use std::{pin::pin, time::Duration};
-use tokio::time::timeout;
 
 /// The `--discard` that skips a rehearsal.
 pub(super) const ALL_ROUTES: &str = "/";
 
-/// A longer wait gets an explanation.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-
-/// Waits for a replica's vote, before which it may rehearse.
-pub(super) async fn explain_wait<T>(
-    vote: impl Future<Output = T>,
-    discarded: &DiscardedRoutes,
-    console: &Console,
-) -> T {
-    if discarded.covers_all() {
-        return vote.await;
+/// Returns the phase in which a replica votes, before which it may rehearse.
+pub(super) fn phase(discarded: &DiscardedRoutes) -> &'static str {
+    match discarded.covers_all() {
+        true => "voting",
+        false => "rehearsing: the replica tries this on a copy of the data, which replays its log",
     }
-    let mut vote = pin!(vote);
-    if let Ok(answer) = timeout(SILENCE_MAX, &mut vote).await {
-        return answer;
-    }
-    console.note("the replica tries this on a copy of the data first, which replays its log");
-    vote.await
 }
 
 pub(super) fn print(rehearsal: &Rehearsal, discarded: &DiscardedRoutes, console: &Console) {

@@ -21,6 +21,7 @@ pub(super) async fn print_ready(
 ) {
     while let Some(ReadyReport { json, text }) = ready.recv().await {
         layer2::wait_until_ready(sequencers).await;
+        console.end_phase();
         console.result(&json, text);
     }
 }

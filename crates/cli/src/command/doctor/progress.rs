@@ -1,5 +1,6 @@
 //! Tells the user what the doctor is doing. JSON output has none of this.
 
+pub(super) use crate::silence::length;
 use crate::{Console, members, output_text::printable};
 use quorate_system::locked;
 use regex::Regex;
@@ -14,23 +15,12 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// How often a start is mentioned, unless a terminal shows it all the time.
-const LINE_PERIOD: Duration = Duration::from_secs(15);
-
 const QUOTE_CHARACTERS_MAX: usize = 100;
 const TAIL_BYTES: u64 = 4096;
 
 pub(super) fn say(console: &Console, text: impl Display) {
     if !console.is_json() {
         console.note(text);
-    }
-}
-
-/// Formats a time as `1 min 30 s`.
-pub(super) fn length(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ ..60 => format!("{seconds} s"),
-        seconds => format!("{} min {} s", seconds / 60, seconds % 60),
     }
 }
 
@@ -65,24 +55,21 @@ impl Starts {
 
     /// Shows each start that takes a while, with the program's last line of output.
     pub(super) async fn show(&self, console: &Console) -> Infallible {
-        let (mut said, mut bar) = (Instant::now(), None);
+        let mut bar = None;
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let running = locked(&self.0).running.clone().pop_first();
             let Some((home, began)) = running else {
                 bar = None;
+                console.set_detail(None);
                 continue;
             };
             let last = last_output(&home).map(|(_time, line)| format!(": {}", quote(&line)));
             let elapsed = length(began.elapsed());
             let text = format!("starting the program ({elapsed}){}", last.unwrap_or_default());
             let bar = bar.get_or_insert_with(|| console.progress_bar(0, "{wide_msg}"));
-            if !bar.is_hidden() {
-                bar.set_message(text);
-            } else if said.max(began).elapsed() >= LINE_PERIOD {
-                said = Instant::now();
-                say(console, text);
-            }
+            bar.set_message(text.clone());
+            console.set_detail(Some(text));
         }
     }
 }

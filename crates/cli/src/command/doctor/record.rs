@@ -82,12 +82,15 @@ pub(super) async fn record(
         text += &format!("\nits output is in {output}");
     }
     console.result(&json!({ "event": "recording", "url": url, "output": output }), text);
+    console.end_phase();
     let (sender, receiver) = mpsc::channel(1);
     let result = tokio::select! {
         result = execute(receiver, &mut instance, &settings.rules, file) => result.map_err(failed),
         () = accept(listener, address, sender) => Ok(()),
         () = stop => Ok(()),
     };
+    console.set_detail(None);
+    console.begin_phase("checking the program");
     say(console, "the requests are saved, and the check begins; another Ctrl-C would end it");
     let start = instance.stop().await.start;
     launcher.starts.reset();
