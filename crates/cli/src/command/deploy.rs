@@ -87,6 +87,10 @@ pub(crate) struct Deploy {
         "DumpArguments",
     ])]
     again: Option<String>,
+    /// With --again: also wait for the other members' votes, until this replica serves from the
+    /// checkpoint. A hold is then a failure
+    #[arg(long, requires = "again")]
+    wait: bool,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
     /// cluster without --image, otherwise none]
     #[arg(long, value_name = "DIR")]
@@ -291,11 +295,17 @@ impl Deploy {
             console.line("withdrawn your acceptance of another version");
         }
         let progress = if checkpoint.is_some() {
-            checkpoint::wait(proposal, &reached, &request).await?
+            checkpoint::wait(proposal, &reached, &request, self.wait, console).await?
         } else if withdraws && !is_deployed(&reached, &version).await? {
             Progress::Kept
         } else {
-            wait_for_rollout(&reached, Rollout { version: &version, is_old: is_running }).await?
+            let rollout = Rollout { version: &version, is_old: is_running };
+            loop {
+                match wait_for_rollout(&reached, rollout).await? {
+                    Progress::AwaitingQuorum(_) if self.wait => sleep(POLL_PERIOD).await,
+                    progress => break progress,
+                }
+            }
         };
         let sequencers = sequencers_of(&reached).await;
         let is_local = target.keys.is_none();

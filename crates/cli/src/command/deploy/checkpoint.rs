@@ -4,27 +4,41 @@ use super::{POLL_PERIOD, Progress, proposal::Proposal, rollout::is_overdue};
 use crate::{Console, Failure, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{DeploymentStatus, NewVersion};
+use quorate_host::CHECKPOINT_HELD;
 use std::time::Instant;
 use tokio::time::sleep;
 
-/// Waits until the reached replicas serve from the checkpoint. Does not wait for other
-/// organisations.
+/// Waits until the reached replicas serve from the checkpoint. It waits for other organisations
+/// only if it `is_patient`.
 pub(super) async fn wait(
     proposal: &Proposal<'_>,
     reached: &[Endpoint],
     request: &NewVersion,
+    is_patient: bool,
+    console: &Console,
 ) -> Result<Progress, Failure> {
     let request = NewVersion { accept: false, ..request.clone() };
-    let began = Instant::now();
+    let mut began = Instant::now();
     let mut decided = 0;
     for endpoint in reached {
         loop {
             let staged = proposal.send(endpoint, &request).await?;
             let votes = staged.checkpoint.unwrap_or_default();
-            if !staged.is_running && reached.len() == 1 {
-                return Ok(Progress::AwaitingQuorum(votes));
-            }
             let status = status::fetch(&Authorities::of_system(), endpoint).await?;
+            if !staged.is_running && (is_patient || reached.len() == 1) {
+                let missing = missing_voters(&votes, status.replicas);
+                if !is_patient {
+                    say(console, &format!("no vote has come from {missing}"));
+                    return Ok(Progress::AwaitingQuorum(votes));
+                }
+                if let Some(hold) = status.problems.iter().find(|it| it.code == CHECKPOINT_HELD) {
+                    return Err(Failure::failed(CHECKPOINT_HELD, &hold.reason));
+                }
+                console.begin_phase(format!("waiting for the votes of {missing}"));
+                began = Instant::now();
+            } else {
+                console.begin_phase("waiting for the replica to start from the checkpoint");
+            }
             let instance = status.instance.as_ref();
             if let Some(entry) = votes.decided
                 && instance.is_some_and(|instance| instance.state == "in-step")
@@ -45,7 +59,19 @@ pub(super) async fn wait(
             sleep(POLL_PERIOD).await;
         }
     }
+    say(console, "no further vote is needed");
     Ok(Progress::Running(decided))
+}
+
+fn say(console: &Console, text: &str) {
+    if !console.is_json() {
+        console.note(text);
+    }
+}
+
+fn missing_voters(votes: &DeploymentStatus, replicas: u16) -> String {
+    let lacks_vote = |id: &u16| !votes.accepted.iter().any(|vote| vote.replica == *id);
+    Vec::from_iter((0..replicas).filter(lacks_vote).map(|id| format!("r{id}"))).join(", ")
 }
 
 /// Names the acceptances that the deployment of a copy will discard.
@@ -83,6 +109,7 @@ mod tests {
             DeploymentStatus { accepted: vec![vote(0, "a")], ..Default::default() };
         assert_eq!(discarded_votes(&deployment, &"a".repeat(64)), None);
         deployment.accepted.push(vote(2, "b"));
+        assert_eq!(missing_voters(&deployment, 4), "r1, r3");
         let warning = discarded_votes(&deployment, &"a".repeat(64)).unwrap();
         assert!(warning.contains("of bbbbbbbbbbbbbbbb by r2."), "{warning}");
     }

@@ -75,6 +75,9 @@ impl Proposal<'_> {
                 checkpoint::warn_of_discarded_votes(first, &staged.version, console).await;
             }
         }
+        if staged.checkpoint.is_some() && !console.is_json() {
+            console.note("this takes a checkpoint");
+        }
         print_effects(console, request, &staged);
         request.accept = true;
         for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
