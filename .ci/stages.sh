@@ -103,7 +103,7 @@ TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/packs.py bench/programs/data
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
     tests/session/hosts/operate.py tests/session/hosts/tier.py tests/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
-    examples/outbox"
+    crates/gateway/ui examples/outbox"
 
 # Lints every script, including tests, and checks the types of the sources above.
 stage_scripts() {

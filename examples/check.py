@@ -29,8 +29,8 @@ DOCTORS_PROGRESS = re.compile(
     r"trying |with that, |added --|\[[1-4]/4\] |starting the program|the first difference is in "
     r"|a checkpoint has lost data, "
 )
-# Only a slow rehearsal is announced.
-REHEARSAL_NOTE = "the replica tries this on a copy of the data first"
+# A command says this after eight silent seconds.
+STILL_AT_WORK = "still "
 
 
 def parse_commands(readme):
@@ -112,7 +112,7 @@ class Shell:
             output = [*results.splitlines(), *err.read_text().splitlines()]
             output = [line for line in output if not JOB_NOTICE.match(line)]
             output = [line for line in output if not DOCTORS_PROGRESS.match(line)]
-            output = [line for line in output if not line.startswith(REHEARSAL_NOTE)]
+            output = [line for line in output if not line.startswith(STILL_AT_WORK)]
             is_waiting = is_background(command) and missing_lines(output, expected)
             if not is_waiting or time.monotonic() > deadline:
                 return output, code

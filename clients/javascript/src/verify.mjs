@@ -67,23 +67,31 @@ export async function verify({ policy, request, response }) {
   const pinned = await toPolicy(policy);
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
+  return (await verifyUnder(pinned, sent, received, true)).verdict;
+}
+
+/** Also returns the policy that has signed. Only the head in a proof file needs no log signature.
+ * @type {(pinned: Policy, sent: SentRequest, received: ReceivedResponse, needsLog: boolean) =>
+ *   Promise<{ verdict: Proof, policy: Policy }>} */
+async function verifyUnder(pinned, sent, received, needsLog) {
   const chain = await chainFor(pinned, sent);
   const signing = hasProofs(chain)
     ? policyOfProof(chain, namedEpoch(received), proofText(received)) : chain;
   const trusted = await ownerOf(signing, sent);
-  const verdict = await verifyInPart(trusted, sent, received);
+  const verdict = await verifyInPart(trusted, sent, received, needsLog);
   checkWithinEpoch(chain, trusted, verdict);
-  return { ...verdict, ...endedMark(chain, trusted) };
+  return { verdict: { ...verdict, ...endedMark(chain, trusted) }, policy: trusted };
 }
 
 /** Like `verify`, under the policy of one group, whichever tenant the request has.
- * @type {(trusted: Policy, sent: SentRequest, received: ReceivedResponse) => Promise<Proof>} */
-async function verifyInPart(trusted, sent, received) {
+ * @type {(trusted: Policy, sent: SentRequest, received: ReceivedResponse, needsLog?: boolean) =>
+ *   Promise<Proof>} */
+async function verifyInPart(trusted, sent, received, needsLog = true) {
   const lines = await exchangeLines(trusted, sent, received);
   const { index, epoch, time, state, salt } = entryFacts(received.fields);
   const digest = await exchangeDigest(received.status, lines, salt);
   const proof = proofText(received);
-  const head = await checkEntry(trusted, { index, epoch, time, state, digest }, proof);
+  const head = await checkEntry(trusted, { index, epoch, time, state, digest }, proof, needsLog);
   await checkBoundHeaders(trusted, sent, received, salt);
   checkFloor({ index }, received, floorOf(sent));
   return {
@@ -360,8 +368,8 @@ function entryFacts(/** @type {Fields} */ fields) {
 }
 
 /** Checks that a tlog-proof shows an entry to be in the policy's log, under a quorum's head.
- * @type {(policy: Policy, entry: Entry, text: string) => Promise<Checkpoint>} */
-async function checkEntry(policy, { index, epoch, time, state, digest }, text) {
+ * @type {(policy: Policy, entry: Entry, text: string, needsLog?: boolean) => Promise<Checkpoint>} */
+async function checkEntry(policy, { index, epoch, time, state, digest }, text, needsLog = true) {
   const proof = parseProof(text);
   if (proof.index !== index) {
     fail("index-differs", `the proof is for entry ${proof.index}, not for entry ${index}`);
@@ -372,7 +380,7 @@ async function checkEntry(policy, { index, epoch, time, state, digest }, text) {
   if (root === undefined || base64(root) !== proof.root) {
     fail("not-in-log", "the entry is not in the log: this is not the agreed response");
   }
-  return await checkHead(policy, proof);
+  return await checkHead(policy, proof, needsLog);
 }
 
 function proofText(/** @type {ReceivedResponse} */ { fields }) {
@@ -435,8 +443,8 @@ async function rootOfPath(leaf, { index, size, path }) {
 const PARALLEL_SIGNATURES = 8;
 
 /** Checks that the head belongs to the policy's log, and that a log key and a quorum signed it.
- * @type {(policy: Policy, head: Head) => Promise<Checkpoint>} */
-async function checkHead(policy, { origin, size, root, head, signatures }) {
+ * @type {(policy: Policy, head: Head, needsLog?: boolean) => Promise<Checkpoint>} */
+async function checkHead(policy, { origin, size, root, head, signatures }, needsLog = true) {
   origin === policy.origin || fail("origin-differs", "the head belongs to another log");
   const witnesses = cosignersOf(policy);
   const certified = await expandCertificates(witnesses, signatures);
@@ -452,7 +460,7 @@ async function checkHead(policy, { origin, size, root, head, signatures }) {
     if (wrong) fail("signature-wrong", `the signature of ${wrong.signer.name} is invalid`);
   }
   const signed = new Set(lines.map(({ signer }) => signer));
-  lines.some(({ signer }) => signer.kind === LOG) ||
+  !needsLog || lines.some(({ signer }) => signer.kind === LOG) ||
     fail("log-signature-missing", "no log key of the policy signed the head");
   const counted = new Set(witnessesOf(policy.quorum));
   const names = witnesses.filter((it) => counted.has(it) && signed.has(it)).map((it) => it.name);
@@ -1550,5 +1558,6 @@ export const steps = {
   responseLines, rootOfPath, sha256, SIGNER, single, subtle, TOKEN, toPolicy, unbase64,
   uncheckedHeaders, utf8, utf8Bytes, valuesOf,
   CHAIN_BYTES_MAX, chainFor, endedMark, mergeChain, namedEpoch, overlaps, policyOfProof,
-  checkWithinEpoch, failMalformed, latin1, parseProof, proofText, smallestGroup, verifyInPart,
+  checkWithinEpoch, failMalformed, latin1, parseProof, proofText, signerOf, smallestGroup,
+  verifyInPart, verifyUnder,
 };

@@ -11,6 +11,7 @@ use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},
 };
+use quorate_node::record::Organisations;
 use quorate_proof::{ChainRules, PolicyChain};
 use quorate_replica::entries::lacks_exchange;
 use quorate_service::Services;
@@ -55,6 +56,12 @@ impl ArchiveFiles {
     /// Adds the epochs that the archive can prove.
     pub fn add_policies(&self, policies: &mut PolicyChain) -> Result<(), Error> {
         crate::files::add_stored_policies(policies, &self.disk)
+    }
+
+    /// Returns the names that it has for the signers' keys.
+    #[must_use]
+    pub fn organisations(&self) -> Organisations {
+        Organisations::in_archive(&self.folder)
     }
 
     /// Opens a file.

@@ -136,9 +136,14 @@ impl Manifest {
         write_manifest(dir, self)
     }
 
+    /// Reads the manifest, and no other file.
+    pub fn read(dir: &Path) -> Result<Self, Error> {
+        read_manifest(dir, BackupKind::Replica)
+    }
+
     /// Reads the manifest, and checks every file of the backup against it.
     pub fn read_and_check(dir: &Path) -> Result<Self, Error> {
-        let manifest = read_manifest::<Self>(dir, BackupKind::Replica)?;
+        let manifest = Self::read(dir)?;
         check_files(&manifest.files, &list_files(dir)?).map(|()| manifest)
     }
 }

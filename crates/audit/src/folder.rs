@@ -64,6 +64,23 @@ impl DataFolder {
         Self::with_key(dir, policy, None)
     }
 
+    /// Like [`Self::with_key`], for a folder whose replica may be running.
+    pub fn of_running(dir: &Path, policy: &Policy, key: Option<DiskKey>) -> AuditResult<Self> {
+        let open = || Self::with_key(dir.to_owned(), policy, key);
+        (1..OPEN_ATTEMPTS).find_map(|_attempt| open().ok()).map_or_else(open, Ok)
+    }
+
+    /// Adds the epochs that it can prove.
+    pub fn add_policies(&self, policies: &mut PolicyChain) -> Result<(), Error> {
+        crate::files::add_stored_policies(policies, &self.disk)
+    }
+
+    /// Returns the data folder or the backup that has the log.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.disk.path().parent().unwrap_or(Path::new(""))
+    }
+
     /// Leaves out the exchanges and the snapshot, because the backup's key is missing.
     pub fn lock(&mut self) {
         self.is_locked = true;
@@ -262,7 +279,7 @@ impl DataFolder {
 
     /// Reads something that a running replica may have pruned since the log was opened. Freed space
     /// looks like damage, so only what the newest log still keeps can be a finding.
-    fn read<T>(
+    pub(crate) fn read<T>(
         &mut self,
         read: impl Fn(&LogReader<Overlay>) -> Result<T, LogError>,
     ) -> AuditResult<T> {

@@ -32,6 +32,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | [`search`] | finds entries in a folder or an archive, and checks those |
 //! | [`archive`] | reads the files of `quorate archive` |
 //! | [`outsider`] | prepares the service's program from a backup alone |
 //! | [`export`] | replays the end of a member's own log, and keeps the program's files |
@@ -66,6 +67,7 @@ pub mod outsider;
 pub mod overlay;
 mod program;
 mod replay;
+pub mod search;
 pub mod sequencer;
 mod shortcut;
 mod signatures;

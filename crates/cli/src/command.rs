@@ -20,6 +20,7 @@ mod groups;
 mod init;
 mod join;
 mod keygen;
+mod log;
 mod logs;
 mod man;
 mod member;
@@ -37,6 +38,7 @@ mod snapshot;
 mod start;
 mod status;
 mod top;
+mod ui;
 mod verify;
 mod version;
 
@@ -82,6 +84,8 @@ pub(crate) enum Command {
     Curl(curl::Curl),
     /// Verify a saved exchange offline
     Verify(verify::Verify),
+    /// Search the log: who did what, and when
+    Log(Box<log::Log>),
     /// Check a whole log, and execute every request again
     Audit(audit::Audit),
     /// Run a proxy that gives unmodified clients only verified responses
@@ -96,6 +100,8 @@ pub(crate) enum Command {
     Status(status::StatusCommand),
     /// Show the live status of all replicas
     Top(top::Top),
+    /// Print the address of the operations page, with a token for its search
+    Ui(ui::Ui),
     /// Back up a replica's certified data; `backup` does the same
     #[command(alias = "backup")]
     Snapshot(snapshot::Snapshot),
@@ -166,6 +172,7 @@ impl Command {
                 "waiting for the replica"
             }
             Self::Verify(_) | Self::Audit(_) => "checking",
+            Self::Log(_) => "searching",
             Self::Snapshot(_) => "backing up",
             Self::Archive(_) => "archiving",
             Self::Restore(_) => "restoring",
@@ -194,6 +201,7 @@ impl Command {
             Self::AcceptDifference(command) => command.run(console),
             Self::Curl(command) => command.run(console),
             Self::Verify(command) => command.run(console),
+            Self::Log(command) => command.run(console),
             Self::Audit(command) => command.run(program, console),
             Self::Proxy(command) => command.run(console),
             Self::Receipt(command) => command.run(console),
@@ -201,6 +209,7 @@ impl Command {
             Self::Session(command) => command.run(console),
             Self::Status(command) => command.run(console),
             Self::Top(command) => command.run(console),
+            Self::Ui(command) => command.run(console),
             Self::Snapshot(command) => command.run(program, console),
             Self::Archive(command) => command.run(console),
             Self::Restore(command) => command.run(program, console),

@@ -98,7 +98,8 @@ impl Console {
     /// Returns a progress bar, which is hidden unless a person is watching.
     pub(crate) fn progress_bar(&self, length: u64, template: &str) -> ProgressBar {
         let style = ProgressStyle::with_template(template);
-        let bar = ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        let bar = ProgressBar::new(length)
+            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         if self.is_json() || !io::stderr().is_terminal() {
             bar.set_draw_target(ProgressDrawTarget::hidden());
         }

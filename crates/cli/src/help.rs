@@ -14,8 +14,11 @@ const TASKS: [(&str, &[&str]); 9] = [
     ),
     ("Set up and run a cluster", &["member", "init", "start", "pack", "deploy", "exec", "groups"]),
     ("Change the members", &["propose", "proposals", "accept", "withdraw", "join", "recover"]),
-    ("Watch and repair a cluster", &["status", "top", "logs", "evidence", "accept-difference"]),
-    ("Back up and audit", &["snapshot", "restore", "export", "archive", "audit"]),
+    (
+        "Watch and repair a cluster",
+        &["status", "top", "ui", "logs", "evidence", "accept-difference"],
+    ),
+    ("Back up and audit", &["snapshot", "restore", "export", "archive", "log", "audit"]),
     ("Test and measure", &["fault", "bench", "sim"]),
     ("Run the session tier", &["session", "gate"]),
     ("Get help", &["explain", "completions", "man", "version"]),
@@ -54,7 +57,7 @@ const TOPICS: [(Option<&str>, &str); 9] = [
 ];
 
 /// The options that `-h` shows, for the commands whose complete help does not fit a screen.
-const USUAL: [(&str, &str); 12] = [
+const USUAL: [(&str, &str); 13] = [
     ("dev", "image run files env-file dir port checkpoint-entries"),
     ("determinism", "image run files env-file replay record"),
     ("init", "name dir member image run files env-file checkpoint-entries"),
@@ -63,6 +66,7 @@ const USUAL: [(&str, &str); 12] = [
     ("recover", "from config member dir signed"),
     ("curl", "request header data json include sign policy cacert save"),
     ("proxy", "policy cacert listen"),
+    ("log", "config policy since until path user grep last events"),
     ("audit", "policy cacert config since"),
     ("bench", "target connections duration method path body content-type verify policy"),
     ("run", "seed replicas engine plan save-plan trace minimise"),

@@ -39,6 +39,7 @@ mod audit_report;
 #[cfg_attr(not(target_os = "linux"), path = "command/verifying.rs")]
 mod command;
 mod console;
+mod exchange_text;
 mod failure;
 mod files;
 #[cfg(target_os = "linux")]

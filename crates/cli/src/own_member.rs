@@ -20,8 +20,9 @@ pub(crate) fn config() -> Option<PathBuf> {
 /// Returns whom to ask: a URL, or else the member's operations listener, or else a local gateway.
 pub(crate) fn endpoint(url: Option<&str>, config: Option<&Path>) -> Result<Endpoint, Failure> {
     match (url, config) {
-        (None, Some(config)) => listener_of(config)
-            .map_err(|failure| failure.hint(format!("correct --config or ${VARIABLE}, or pass a URL"))),
+        (None, Some(config)) => listener_of(config).map_err(|failure| {
+            failure.hint(format!("correct --config or ${VARIABLE}, or pass a URL"))
+        }),
         _ => Ok(parse_url(url.unwrap_or(LOCAL_GATEWAY))?.endpoint),
     }
 }

@@ -387,6 +387,17 @@ codes! {
          has not seen this one. Use your organisation's address. Operators: check that the sign-on \
          sends the header of `quorate proxy --user-header`, and that `quorate status` lists your \
          key.";
+    LOG_TOKEN = 403 "log-token":
+        "The operations page shows requests only to the operator. Run `quorate ui` on the \
+         replica's machine, and open the address that it prints. That is valid for an hour, or \
+         until the next `quorate ui`. From another machine, forward the port with `ssh -L`.";
+    LOG_QUERY = 400 "log-query":
+        "A condition of the search is malformed. The message names it. `quorate log --help` \
+         explains each one.";
+    PROOF_DISCLOSES = 403 "proof-discloses":
+        "A proof has both whole bodies, and every covered or signed header. This one seems to have \
+         a password, a cookie or a token, and masking it would break the proof. Make sure that \
+         it is no longer valid, or that the reader may have it. Then pass --reveal.";
     FAULTS_REFUSED = 403 "faults-refused":
         "Faults can be injected only in development clusters, and never by a web page.";
     FAULT_MALFORMED = 400 "fault-malformed":

@@ -99,6 +99,11 @@ impl Connection {
         *self.is_own_client.get_or_init(ask).await
     }
 
+    /// Whether the client has a loopback address.
+    pub(crate) fn has_local_client(&self) -> bool {
+        self.ends.is_some_and(|[client, _server]| client.ip().to_canonical().is_loopback())
+    }
+
     /// Returns once an HTTP/1 client has closed the connection, or its own direction.
     pub(crate) async fn left(&self) {
         self.departure.wait().await;

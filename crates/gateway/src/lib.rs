@@ -36,6 +36,7 @@
 //! | [`codes`] | the error codes, with their explanations |
 //! | [`counters`] | the counters behind the metrics |
 //! | [`operations`] | the operations listener |
+//! | `proof_page` | the web page that verifies one exchange by itself |
 //! | `ui` | the web page of the operations listener |
 
 mod admission;
@@ -62,6 +63,7 @@ pub mod limits;
 mod listener;
 mod occupancy;
 pub mod operations;
+mod proof_page;
 pub mod proposals;
 mod proxy_url;
 mod quota;
@@ -93,18 +95,21 @@ pub use internal_paths::{is_internal_path, may_reach_internal_path};
 pub use limits::Limits;
 pub use listener::Listener;
 pub use operations::{
-    Fault, OperationsBackend, SequencerOperations, serve_operations, serve_sequencer_operations,
+    Fault, LogPage, LogQuery, OperationsBackend, SequencerOperations, serve_operations,
+    serve_sequencer_operations,
 };
+pub use proof_page::proof_page;
 pub use relay::{Relay, Relayed, Upstream};
 pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
 pub use sign_on::SignOn;
 pub use socket::Socket;
 pub use status::{
-    AcceptedVersion, AnswerStatus, Audience, DeploymentStatus, DestinationStatus, DifferenceStatus,
-    DivergentReplica, GroupGateways, HIDDEN_VARIABLES, InstanceStatus, LaneSummary, LastHead,
-    Layer2Status, LogStatus, MailStatus, OutboxStatus, PeerStatus, Problem, ProgramRules,
-    ProgramWarning, SandboxGap, SandboxStatus, SequencerDifference, SequencerInstance,
-    SequencerReport, SequencerStatus, SiteStatus, Status, hide_variables,
+    AcceptedVersion, Activity, AnswerStatus, Audience, CheckpointVotes, DeploymentStatus,
+    DestinationStatus, DifferenceStatus, DivergentReplica, GroupGateways, HIDDEN_VARIABLES,
+    InstanceStatus, LaneSummary, LastHead, LastReport, Layer2Status, LogStatus, MailStatus,
+    OutboxStatus, PeerStatus, Problem, ProgramRules, ProgramWarning, RunningRehearsal, SandboxGap,
+    SandboxStatus, SequencerDifference, SequencerInstance, SequencerReport, SequencerStatus,
+    SiteStatus, Status, hide_variables,
 };
 pub use tls::{Tls, TlsError, TlsFiles};
 pub use well_known::PUBLIC_URLS;

@@ -1,15 +1,18 @@
 //! The operations listener: `/livez`, `/readyz`, `/metrics`, `/status`, `/ui`, new versions of the
 //! service's program, accepted differences, and fault control.
 //!
-//! For `/ui`, it also serves the policy and the log, which are public.
+//! For `/ui`, it also serves the policy and the log's entries, which are public. Their exchanges
+//! need a token (`log`).
 //!
 //! It listens on loopback by default. A request is the *operator's* if a process of the replica's
 //! user or of root has sent it, and no web page could have: it has no `Origin`, and its `Host` is
 //! no domain other than `localhost`, which prevents DNS rebinding. Everybody else reads what the
 //! public reads, and needs a signature for every change.
 
+mod log;
 mod sequencer;
 
+pub use log::{LogPage, LogQuery};
 pub use sequencer::{SequencerOperations, serve_sequencer_operations};
 
 use crate::{
@@ -65,6 +68,14 @@ pub trait OperationsBackend: Clone + Send + Sync + 'static {
         &self,
         resource: Resource,
     ) -> impl Future<Output = Result<ResourceBody, Refusal>> + Send;
+
+    /// Searches the log's exchanges, for somebody on this machine.
+    ///
+    /// # Errors
+    /// A [`Refusal`] unless the query has the operator's token.
+    fn search(&self, _query: LogQuery) -> impl Future<Output = Result<Bytes, Refusal>> + Send {
+        async { Err(codes::NOT_FOUND.refusal("this node has no log")) }
+    }
 
     /// Injects a fault. `None` clears it.
     ///
@@ -156,6 +167,7 @@ fn router<B: OperationsBackend>(backend: B) -> Router {
         .route("/metrics", get(metrics::<B>))
         .route("/status", get(status::<B>))
         .route(&format!("{PREFIX}{{*page}}"), get(published::<B>))
+        .merge(log::routes())
         .route("/fault", post(set_fault::<B>).delete(clear_fault::<B>))
         .route("/deploy", post(deploy::<B>))
         .route("/accept-difference", post(accept::<B>));

@@ -1,9 +1,11 @@
 //! The status of a replica, as `/status` serves it.
 
+mod activity;
 mod audience;
 mod problems;
 mod sequencer;
 
+pub use activity::{Activity, CheckpointVotes, LastReport, RunningRehearsal};
 pub use audience::{Audience, HIDDEN_VARIABLES, hide_variables};
 pub use problems::Problem;
 pub use sequencer::{SequencerDifference, SequencerInstance, SequencerReport};
@@ -73,6 +75,9 @@ pub struct Status {
     /// The state of deployments. It is absent until the first version is proposed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<DeploymentStatus>,
+    /// What the members and their instances are doing.
+    #[serde(flatten)]
+    pub activity: Activity,
     /// The policy's rules about responses, if it has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answers: Option<AnswerStatus>,

@@ -13,12 +13,14 @@ type Asset = (&'static str, &'static str, &'static str);
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-const FILES: [Asset; 7] = [
+const FILES: [Asset; 9] = [
     ("style.css", "text/css; charset=utf-8", include_str!("../ui/style.css")),
     ("icon.svg", "image/svg+xml", include_str!("../ui/icon.svg")),
     ("page.mjs", SCRIPT, include_str!("../ui/page.mjs")),
     ("status.mjs", SCRIPT, include_str!("../ui/status.mjs")),
     ("checker.mjs", SCRIPT, include_str!("../ui/checker.mjs")),
+    ("search.mjs", SCRIPT, include_str!("../ui/search.mjs")),
+    ("exchange.mjs", SCRIPT, include_str!("../ui/exchange.mjs")),
     ("receipt.mjs", SCRIPT, include_str!("../ui/receipt.mjs")),
     ("verify.mjs", SCRIPT, include_str!("../ui/verify.mjs")),
 ];

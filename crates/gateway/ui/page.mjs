@@ -1,12 +1,14 @@
 // The operations page, which fetches and shows a replica's or sequencer's status every two seconds.
 
 import { connect, moment } from "./checker.mjs";
+import { element } from "./exchange.mjs";
 import { sequencerNames } from "./receipt.mjs";
+import "./search.mjs";
 import {
-  describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describeMember,
-  describePrimary, describeProblems, describeProgram, describeProposal, describeReadiness,
-  describeSequencer, describeSiteQuorums, describeSites, describeWaitingVersions, isByzantine,
-  siteOf, splitDivergent,
+  describeCheckpointVotes, describeEvidence, describeGroups, describeInstance, describeLane,
+  describeLayer2, describeMember, describePrimary, describeProblems, describeProgram,
+  describeProposal, describeReadiness, describeRehearsal, describeSequencer, describeSiteQuorums,
+  describeSites, describeWaitingVersions, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -22,13 +24,6 @@ const setText = (id, text, kind = "") => {
   target.classList.remove("good", "bad", "warn");
   if (kind) target.classList.add(kind);
 };
-
-function element(name, children, kind = "") {
-  const node = document.createElement(name);
-  node.className = kind;
-  node.append(...[children].flat());
-  return node;
-}
 
 async function fetchOk(path) {
   const response = await fetch(path, { cache: "no-store" });
@@ -58,7 +53,7 @@ async function refresh(shownSize) {
   showStatus(status);
   const size = status.last_head?.size ?? 0;
   const { proposals } = await (await fetchOk(`${WELL_KNOWN}/proposals`)).json();
-  showBlocks("proposals", proposals.map(describeProposal));
+  showBlocks("proposals", proposals.map((open) => describeProposal(open, status)));
   const needsPolicy = policy === undefined || status.epoch !== policyEpoch;
   if (needsPolicy) {
     policy = await readPolicy(status);
@@ -128,6 +123,9 @@ function showStatus(status) {
     setText("heights", heights);
   }
   showBlocks("versions", describeWaitingVersions(status));
+  showBlocks("checkpoint", describeCheckpointVotes(status));
+  byId("of-rehearsal").hidden = !status.rehearsal;
+  setText("rehearsal", describeRehearsal(status));
   showGroups(status);
   showSites(status);
   showReplicas(status);

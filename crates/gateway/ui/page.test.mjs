@@ -111,7 +111,7 @@ test("the page shows names, warnings and versions as text, and in full", { skip 
   const shown = await page.run("document.body.innerText");
   for (const text of [
     `warning: ${name}`, `not ready: r2 (${name}): no link`, `r0 (${name})\tthis replica`,
-    `r1 (${name})\tup`, "r2\tup", "abab\naccepted:  r1 (3 are needed)", "quorate deploy --config",
+    `r1 (${name})\tup`, "r2\tup", "abab\naccepted:  r1 (3 are needed)", "quorate deploy FILE",
   ]) {
     assert.ok(shown.includes(text), text);
   }

@@ -28,7 +28,7 @@ export function describeEvidence(evidence) {
  * Describes a replica's service instance as { text, kind }, from its last outcome report and, for
  * the local replica, its state. Returns undefined if the service runs inside the replicas.
  */
-export function describeInstance(id, { replica, copy, divergent }) {
+export function describeInstance(id, { replica, copy, divergent, reports: lastReports = [] }) {
   if (!copy) return undefined;
   const ownState = id === replica ? copy.standing : undefined;
   const findings = divergent.filter((one) => one.id === id && !isByzantine(one));
@@ -36,12 +36,26 @@ export function describeInstance(id, { replica, copy, divergent }) {
     const outcome = evidence.copy === "silent" ? "gave no response" : "responded differently";
     return `${outcome} in slot ${evidence.slot}`;
   });
-  const text = [...(ownState ? [ownState.replace("-", " ")] : []), ...reports].join(", ");
+  const last = lastReports.find((one) => one.id === id);
+  const outcome = reports.length > 0 ? reports.join(", ") : last && "agreed";
+  const seen = outcome ? [last ? `${outcome} ${duration(last.seconds)} ago` : outcome] : [];
+  const text = [...(ownState ? [ownState.replace("-", " ")] : []), ...seen].join(", ");
   if (ownState === "restoring") return { text, kind: "warn" };
+  if (reports.length > 0 || (ownState && ownState !== "in-step")) return { text, kind: "bad" };
   // Only a request shows how a peer's instance responds, and an idle one may be dead.
-  if (!text) return { text: "unknown", kind: "" };
-  return { text, kind: reports.length === 0 && ownState === "in-step" ? "good" : "bad" };
+  if (!text) return { text: "no request since this replica started", kind: "" };
+  return { text, kind: ownState || last.seconds < 60 ? "good" : "" };
 }
+
+function duration(seconds) {
+  if (seconds < 120) return `${seconds} s`;
+  return seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`;
+}
+
+/** Says what this member rehearses. It is empty if there is nothing. */
+export const describeRehearsal = ({ rehearsal }) => (rehearsal
+  ? `This member has tried ${rehearsal.of} on a copy of the data for ${duration(rehearsal.seconds)}.`
+  : "");
 
 /** Describes each problem of the member in one line, with the words of `quorate status`. */
 export const describeProblems = ({ problems = [] }) =>
@@ -136,8 +150,24 @@ const listReplicas = (ids) => ids.map((id) => `r${id}`).join(", ") || "nobody";
 /** Names a replica, and its organisation if that is known. */
 export const describeMember = (id, name) => (name ? `r${id} (${printable(name)})` : `r${id}`);
 
+/** Names the members who have not voted, in one line. */
+function missingVoters(voters, { replica, name, peers = [] }) {
+  const members = [...peers, ...(replica === undefined ? [] : [{ id: replica, name }])];
+  const missing = members.filter(({ id }) => !voters.includes(id)).sort((a, b) => a.id - b.id);
+  const names = missing.map((member) => describeMember(member.id, member.name));
+  return names.length > 0 ? [`missing:   ${names.join(", ")}`] : [];
+}
+
+/** Describes the open vote on a checkpoint in lines, if there is one. */
+export function describeCheckpointVotes(status) {
+  const { accepted, needed } = status.checkpoint_votes ?? {};
+  if (!accepted) return [];
+  const voted = `accepted:  ${listReplicas(accepted)} (${needed} are needed)`;
+  return [[voted, ...missingVoters(accepted, status)]];
+}
+
 /** Describes an open change of members in lines, as `quorate proposals` does. */
-export function describeProposal(open) {
+export function describeProposal(open, status = {}) {
   const { proposal, changes, warnings = [], accepted, needed, ready, waiting, reason } = open;
   const unknown = accepted.length < needed ? "too few have accepted" : "ask that replica";
   return [
@@ -145,6 +175,7 @@ export function describeProposal(open) {
     ...(changes.length === 0 && reason ? [reason] : changes),
     ...warnings.map((warning) => `warning: ${warning}`),
     `accepted:  ${listReplicas(accepted)} (${needed} are needed)`,
+    ...missingVoters(accepted, status),
     `ready:     ${listReplicas(ready)}`,
     ...waiting.map((member) =>
       `not ready: ${describeMember(member.replica, member.name)}: ${member.reason ?? unknown}`),
@@ -152,7 +183,8 @@ export function describeProposal(open) {
 }
 
 /** Describes, in lines, each version of the program that waits for more operators. */
-export function describeWaitingVersions({ deployment }) {
+export function describeWaitingVersions(status) {
+  const { deployment, commands = {} } = status;
   const { accepted = [], needed, needed_sites: sites } = deployment ?? {};
   const bySite = sites ? `: ${Math.floor(needed / sites)} in each of ${sites} sites` : "";
   const versions = [...new Set(accepted.map(({ version }) => version))].sort();
@@ -160,7 +192,9 @@ export function describeWaitingVersions({ deployment }) {
     const ids = accepted.filter((it) => it.version === version).map(({ replica }) => replica);
     return [
       version ? `version ${version}` : "a version",
+      ...(commands[version] ? [`command:   ${commands[version]}`] : []),
       `accepted:  ${listReplicas(ids)} (${needed} are needed${bySite})`,
+      ...missingVoters(ids, status),
     ].map(printable);
   });
 }

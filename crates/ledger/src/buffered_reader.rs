@@ -62,7 +62,7 @@ impl<'d, D: Disk> BufferedReader<'d, D> {
     }
 
     /// Returns the next frame without consuming it, if it is complete and within `payload_max`.
-    fn peek_frame(&mut self, payload_max: usize) -> Result<Option<&[u8]>, DiskError> {
+    pub(crate) fn peek_frame(&mut self, payload_max: usize) -> Result<Option<&[u8]>, DiskError> {
         match self.peek(FRAME_BYTES)?.map(|header| u32_at(header, 0) as usize) {
             Some(length) if length <= payload_max => self.peek(FRAME_BYTES + length),
             _ => Ok(None),

@@ -49,7 +49,8 @@ pub use encrypted::{DiskKey, Encrypted};
 pub use file_disk::FileDisk;
 pub use format::Owner;
 pub use log::{
-    Log, LogError, LogReader, OpenedLog, PrunePoint, Repeats, Seal, SpaceReclaimer, SyncPoint,
+    Log, LogError, LogItems, LogReader, OpenedLog, PrunePoint, Repeats, Seal, SpaceReclaimer,
+    SyncPoint, first_match,
 };
 pub use memory_disk::MemoryDisk;
 pub use snapshots::{LoadedSnapshot, Snapshot, SnapshotError, SnapshotWarning, Snapshots};

@@ -49,7 +49,7 @@ mod tip;
 
 pub use bodies::Repeats;
 pub use prune::{PrunePoint, Seal, SpaceReclaimer};
-pub use reader::{LogItems, LogReader};
+pub use reader::{LogItems, LogReader, first_match};
 
 use crate::{
     disk::{Disk, DiskError, replace_atomically, truncate_file},

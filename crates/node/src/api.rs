@@ -8,6 +8,8 @@
 //! | `problems` | lists the faults of this member |
 //! | `members`, `policies` | follow proposals to change members; serve the policies of all groups |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
+//! | `search` | searches the log for the operations page |
+//! | `activity` | reports open votes, a rehearsal, and how the instances last responded |
 //! | `acceptance` | submits an operator's acceptance of a replay difference |
 //! | `base_server` | serves the sequencers of layer 2 over their links |
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
@@ -19,6 +21,7 @@
 //! | `probes` | orders probes until a quiet replica can erase its overdue requests |
 
 pub(crate) mod acceptance;
+mod activity;
 pub(crate) mod aggregates;
 pub(crate) mod backend;
 pub(crate) mod base_server;
@@ -32,6 +35,7 @@ mod problems;
 pub(crate) mod published;
 pub(crate) mod repeated;
 pub(crate) mod router;
+mod search;
 pub(crate) mod sequencers;
 mod sites;
 pub(crate) mod ticks;

@@ -22,6 +22,7 @@
 //! | `ordering_group` | sends polls to the ordering group, if the engine is `ring` |
 //! | `other_groups` | builds the client for the gateways of other groups |
 //! | `storage` | recovers the data folder, saves snapshots, prunes the log, makes a [`backup`] |
+//! | [`record`] | describes the entries of a log, for a search |
 //! | `peers` | handles the frames that replicas exchange |
 //! | `inbox` | queues inputs for the driver, with a bound for each peer |
 //! | `status` | collects status, readiness, metrics and evidence |
@@ -46,6 +47,7 @@ mod other_groups;
 mod peers;
 mod process;
 mod program;
+pub mod record;
 pub mod run;
 mod sequencer;
 mod status;

@@ -6,6 +6,7 @@
 //! | `readiness` | decides whether the replica is ready, without flapping |
 //! | `epoch` | tells when the epoch has begun, and when it has ended |
 //! | `evidence` | stores evidence against other replicas |
+//! | `reports` | keeps how each member's instance last responded |
 //! | `deadlines` | warns if the peers erase requests sooner |
 //! | `work` | tracks whether the instances execute a slot |
 //! | `disk_use` | measures the data folder and the free space |
@@ -19,6 +20,7 @@ mod epoch;
 pub(crate) mod evidence;
 pub(crate) mod reachability;
 pub(crate) mod readiness;
+mod reports;
 mod work;
 
 use crate::{
@@ -36,9 +38,8 @@ use quorate_system::{
     metrics::{Counter, Exposition},
 };
 use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
-use serde_json::json;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     ops::Range,
     sync::{
         Arc, Mutex,
@@ -64,16 +65,11 @@ pub(crate) struct NodeStatus {
     executed: Mutex<VecDeque<ExecutedAt>>,
     /// The status of this replica's service instance, if it has one.
     instance: Option<Arc<InstanceMetrics>>,
-    /// The replicas whose instances last gave no response, or another one than the agreed one.
-    divergent_instances: Mutex<BTreeMap<ReplicaId, (Slot, Comparison, Instant)>>,
+    pub(crate) reports: reports::Reports,
 }
 
 /// How many slots' execution times are kept. This exceeds the slots that wait for certificates.
 const EXECUTED_KEPT: usize = 256;
-
-/// How long an instance counts as divergent. Without requests there is no news of it, and it may
-/// have recovered.
-const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When a slot was executed.
 struct ExecutedAt {
@@ -149,7 +145,7 @@ impl NodeStatus {
             stored_size: watch::Sender::new(0),
             executed: Mutex::default(),
             instance,
-            divergent_instances: Mutex::default(),
+            reports: Default::default(),
         }
     }
 
@@ -174,58 +170,25 @@ impl NodeStatus {
 
     /// Records how a replica's instance responded in a slot. Agreement clears a divergence.
     pub(crate) fn record_response(&self, slot: Slot, replica: ReplicaId, comparison: Comparison) {
-        let mut instances = locked(&self.divergent_instances);
-        // An instance that is fenced for a wrong response is silent afterwards. The cause is kept.
-        if comparison == Comparison::Silent
-            && let Some((_, Comparison::Differs, at)) = instances.get_mut(&replica)
-        {
-            *at = Instant::now();
-            return;
-        }
-        let previous = match comparison {
-            Comparison::Agrees => instances.remove(&replica),
-            _ => instances.insert(replica, (slot, comparison, Instant::now())),
-        };
-        match (previous.map(|(_, previous, _)| previous), comparison) {
-            (Some(previous), _) if previous == comparison => {}
-            (None, Comparison::Agrees) => {}
-            (_, Comparison::Agrees) => {
-                info!(%replica, %slot, "the replica's instance agrees again");
-            }
-            // The requests were at fault.
-            (_, Comparison::Silent)
-                if self.instance().and_then(InstanceMetrics::late_slot) == Some(slot) => {}
-            (_, Comparison::Silent) => {
-                warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
-            }
-            (_, Comparison::Differs) => {
-                let code = "copy-differs";
-                warn!(%replica, %slot, code, "an instance gave a different answer");
-            }
-        }
+        self.reports.record(slot, replica, comparison, || self.late_slot());
+    }
+
+    /// Returns the slot whose requests were at fault for its silence.
+    fn late_slot(&self) -> Option<Slot> {
+        self.instance()?.late_slot()
     }
 
     /// Returns two lists. The first has the unacknowledged evidence and the divergent instances.
     /// The second has the acknowledged evidence.
     pub(crate) fn divergent(&self) -> (Vec<DivergentReplica>, Vec<DivergentReplica>) {
         let (mut divergent, acknowledged) = self.evidence.all();
-        let instances = locked(&self.divergent_instances);
-        divergent.extend(instances.iter().map(|(replica, (slot, comparison, _))| {
-            let how = if *comparison == Comparison::Silent { "silent" } else { "differs" };
-            DivergentReplica { id: replica.0, evidence: json!({ "copy": how, "slot": slot.0 }) }
-        }));
+        divergent.extend(self.reports.divergent());
         (divergent, acknowledged)
     }
 
     /// Returns the replicas whose instances recently gave no response, or a different one.
     pub(crate) fn recently_divergent(&self) -> Vec<ReplicaId> {
-        let instances = locked(&self.divergent_instances);
-        let late = self.instance().and_then(InstanceMetrics::late_slot);
-        let recent = instances.iter().filter(|(_, (slot, comparison, at))| {
-            let is_harmless = *comparison == Comparison::Silent && Some(*slot) == late;
-            at.elapsed() < DIVERGENCE_TIMEOUT && !is_harmless
-        });
-        recent.map(|(replica, _)| *replica).collect()
+        self.reports.recently_divergent(self.late_slot())
     }
 
     /// Publishes the status that the replica reports.
@@ -361,7 +324,7 @@ impl NodeStatus {
         let in_step = instance.is_some_and(|it| matches!(it.state(), InstanceState::InStep { .. }));
         out.gauge("copy_in_step", "1 if this instance executed everything", u8::from(in_step));
         let help = "Replicas whose instances did not give the agreed response";
-        out.gauge("copies_divergent", help, locked(&self.divergent_instances).len());
+        out.gauge("copies_divergent", help, self.reports.divergent().len());
     }
 }
 

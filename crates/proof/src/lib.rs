@@ -31,6 +31,7 @@
 //! | [`as_sent`] | the check that a verified response answers the request as it was sent |
 //! | [`saved`] | the files `request.http` and `response.http` |
 //! | [`resaved`] | the repair of these files after an editor has saved them |
+//! | [`proof_file`] | one exchange from the log with all that proves it |
 //! | [`client_signature`] | a client's RFC 9421 signature |
 //! | [`users`] | the name and the headers that an organisation signs for a person |
 //! | [`receipt`] | the soft and final receipts of layer 2 |
@@ -63,6 +64,7 @@ pub mod origin;
 pub mod passing;
 pub mod path;
 pub mod policy;
+pub mod proof_file;
 pub mod public_url;
 pub mod read;
 pub mod receipt;

@@ -259,10 +259,17 @@ pub(crate) fn find_unbound_header(
     bound: Option<&str>,
 ) -> Option<String> {
     let bound = Bindings::parse(bound, salt);
-    // A proxy may add its own preferences to `Prefer`.
-    let mut extra =
-        passing_headers(sent).filter(|(name, _)| rules.is_further(name) && name != "prefer");
+    let mut extra = bound_headers(rules, sent);
     extra.find(|(name, value)| !bound.has(name, Some(value))).map(|(name, _)| name)
+}
+
+/// Returns the extra headers that must reach the service unchanged. A proxy may add its own
+/// preferences to `Prefer`.
+pub(crate) fn bound_headers(
+    rules: FieldRules<'_>,
+    sent: &[(String, String)],
+) -> impl Iterator<Item = (String, String)> {
+    passing_headers(sent).filter(move |(name, _)| rules.is_further(name) && name != "prefer")
 }
 
 /// Returns the headers that a gateway passes on under version 2, joined and sorted by name.

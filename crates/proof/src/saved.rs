@@ -116,7 +116,10 @@ pub fn write_request(request: &SentRequest, host: &str) -> Vec<u8> {
 #[must_use]
 pub fn write_response(response: &ReceivedResponse, method: &str) -> Vec<u8> {
     let start = format!("HTTP/1.1 {} {}\r\n", response.status, reason_phrase(response.status));
-    let length = has_body(method, response.status).then_some(response.body.len());
+    // The proof of a response to HEAD covers the length that it states.
+    let stated = header_values(&response.fields, "content-length").next();
+    let stated = stated.filter(|_length| method == "HEAD").and_then(|length| length.parse().ok());
+    let length = has_body(method, response.status).then_some(response.body.len()).or(stated);
     write_message(start.into_bytes(), &response.fields, length, &response.body)
 }
 

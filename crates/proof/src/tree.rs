@@ -128,6 +128,12 @@ impl Frontier {
         *self = Self { size, peaks: levels.peaks() };
         paths
     }
+
+    /// Returns the path that [`Self::append`] would give the one of these leaves with this index.
+    #[must_use]
+    pub fn path_after(&self, leaves: &[Digest], index: u64) -> Vec<Digest> {
+        Levels::new(self, leaves, self.size.saturating_add(leaves.len() as u64)).path(index)
+    }
 }
 
 /// The complete nodes that an append touches, level by level, and the incomplete right edge.

@@ -25,8 +25,8 @@ use crate::{
 };
 use bytes::Bytes;
 use quorate_types::{
-    Digest, EntryFacts, Epoch, Head, Index, Request, Response, Salt, Signature, StableCertificate,
-    StateRecord, UnixMillis, Wire as _,
+    Digest, EntryFacts, Epoch, Exchange, Head, Index, Request, Response, Salt, Signature,
+    StableCertificate, StateRecord, UnixMillis, Wire as _,
     bug::{Bug, seeded},
 };
 use thiserror::Error;
@@ -246,21 +246,31 @@ pub(crate) fn verify_in_part(
     request: &SentRequest,
     response: &ReceivedResponse,
 ) -> Result<Verdict, VerifyError> {
+    let check_head = |checkpoint: &_| verify_checkpoint(policy, check, checkpoint);
+    verify_exchange(policy, request, response, check_head).map(|(verdict, _covered)| verdict)
+}
+
+/// Checks all but the signatures of the proof's head, which it leaves to `check_head`.
+pub(crate) fn verify_exchange(
+    policy: &Policy,
+    request: &SentRequest,
+    response: &ReceivedResponse,
+    check_head: impl FnOnce(&Checkpoint) -> Result<Witnessed, VerifyError>,
+) -> Result<(Verdict, CoveredExchange), VerifyError> {
     let covered = CoveredExchange::new(request, response)?;
     let facts = parse_facts(&response.fields)?;
     let EntryFacts { index, epoch, time, state, salt } = facts;
     let kind = EntryKind::Exchange(exchange_digest(&salt, &covered.base(policy)?));
     let entry = Entry { index, epoch, time, state, kind };
-    let proof = proof_header(response)?;
     let Witnessed { head, signers, replicas, names } =
-        verify_proof_text(policy, check, &entry, &proof)?;
+        check_head(&head_including(&entry, &proof_header(response)?)?)?;
     covered.check_bound_headers(policy, request, &salt)?;
     if let Ok(Some(kind)) = ReadKind::of_headers(&request.fields) {
         kind.check_floor(&request.method, response, index)?;
     }
     let fresh = covered.is_fresh();
     let development = policy.is_development();
-    Ok(Verdict { signers, replicas, names, facts, head, fresh, development })
+    Ok((Verdict { signers, replicas, names, facts, head, fresh, development }, covered))
 }
 
 /// A request and its response, reduced to the parts that their exchange covers.
@@ -291,6 +301,16 @@ impl CoveredExchange {
 
     pub(crate) fn into_response(self) -> Response {
         self.response
+    }
+
+    /// Returns the exchange with the headers that are covered, and those that
+    /// [`Self::check_bound_headers`] checks.
+    pub(crate) fn into_exchange(self, policy: &Policy, sent: &SentRequest) -> Exchange {
+        let Self { coverage, mut request, response, .. } = self;
+        let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
+        let rules = FieldRules { chain, coverage: &coverage };
+        request.fields.extend(passing::bound_headers(rules, &sent.fields));
+        Exchange { request: request.into(), response }
     }
 
     /// Whether the request has an idempotency key.
@@ -334,6 +354,11 @@ pub fn verify_proof_text(
     entry: &Entry,
     proof: &str,
 ) -> Result<Witnessed, VerifyError> {
+    verify_checkpoint(policy, check, &head_including(entry, proof)?)
+}
+
+/// Returns a proof's head, if its path leads there from the entry.
+fn head_including(entry: &Entry, proof: &str) -> Result<Checkpoint, VerifyError> {
     let proof = TlogProof::parse(proof)?;
     if proof.index != entry.index {
         return Err(VerifyError::Index { proof: proof.index, claimed: entry.index });
@@ -343,7 +368,7 @@ pub fn verify_proof_text(
     if !proven && !seeded(Bug::PathUnchecked) {
         return Err(VerifyError::NotInLog);
     }
-    verify_checkpoint(policy, check, &proof.checkpoint)
+    Ok(proof.checkpoint)
 }
 
 /// Checks that a head belongs to the policy's log, and that one log key and a quorum signed it.
@@ -357,6 +382,22 @@ pub fn verify_checkpoint(
     policy: &Policy,
     check: &impl SignatureCheck,
     checkpoint: &Checkpoint,
+) -> Result<Witnessed, VerifyError> {
+    verify_head(policy, check, checkpoint, LogSignature::Needed)
+}
+
+/// Whether a head must have the signature of a log key. A stored certificate has none.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum LogSignature {
+    Needed,
+    Optional,
+}
+
+pub(crate) fn verify_head(
+    policy: &Policy,
+    check: &impl SignatureCheck,
+    checkpoint: &Checkpoint,
+    log_signature: LogSignature,
 ) -> Result<Witnessed, VerifyError> {
     if checkpoint.origin != policy.origin_text() {
         return Err(VerifyError::Origin);
@@ -387,7 +428,7 @@ pub fn verify_checkpoint(
             *signed = true;
         }
     }
-    if !has_log_signature {
+    if !has_log_signature && log_signature == LogSignature::Needed {
         return Err(VerifyError::NoLog);
     }
     #[cfg(feature = "aggregate")]

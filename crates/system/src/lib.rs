@@ -10,6 +10,7 @@
 //! | [`files`] | writes files that are complete or absent, also after a power loss |
 //! | [`sockets`] | asks the kernel which sockets listen, and whose process has opened a connection |
 //! | [`clock`] | reads the wall clock |
+//! | [`text`] | reads and writes times, and makes a user's text safe for a terminal |
 //! | [`metrics`] | writes metrics in Prometheus's text format |
 //! | `ptrace` | restarts a traced thread; the only `unsafe` code |
 //! | `sync` | locks a mutex without regard to poisoning ([`locked`]) |
@@ -24,6 +25,7 @@ pub mod ptrace;
 pub mod signals;
 pub mod sockets;
 mod sync;
+pub mod text;
 
 pub use child::{Child, Restart};
 pub use sync::locked;

@@ -3,7 +3,7 @@
 use crate::tree::{TextFile, assert_none, files};
 
 /// The modules of `node`. Each may use only those after it.
-const NODE_LAYERS: [&str; 18] = [
+const NODE_LAYERS: [&str; 19] = [
     "run",
     "sequencer",
     "process",
@@ -14,6 +14,7 @@ const NODE_LAYERS: [&str; 18] = [
     "ordering_group",
     "other_groups",
     "storage",
+    "record",
     "peers",
     "inbox",
     "status",
@@ -52,7 +53,7 @@ const PROGRAM_LAYERS: &str = "running output_files report system states confinem
                               descendants exits process_status restart_policy files edition";
 
 /// The modules of `audit`, likewise.
-const AUDIT_LAYERS: &str = "archive outsider export walk upstream shortcut program differences \
+const AUDIT_LAYERS: &str = "search archive outsider export walk upstream shortcut program differences \
                             tiles source folder sequencer summary exchanges signatures replay \
                             since evidence finding backup overlay files events error Listener \
                             Event Error ErrorKind";

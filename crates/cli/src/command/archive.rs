@@ -7,6 +7,7 @@ use quorate_ledger::{
     FileDisk, Log, LogError, LogReader,
     archive::{self, ArchiveError, ArchiveReader},
 };
+use quorate_node::{backup::versions_in, record::Organisations};
 use serde::Serialize;
 use std::{
     path::{Path, PathBuf},
@@ -71,6 +72,8 @@ impl Archive {
                 None => break,
             }
         }
+        let names = Organisations::of(&versions_in(&config.data()));
+        names.add_to_archive(&self.out).map_err(|error| Failure::file(&self.out, &error))?;
         let text = match files.len() {
             0 => format!("archived: nothing new is certified from entry {first} on"),
             count => format!("archived: entries {first} to {}, files: {count}", end - 1),

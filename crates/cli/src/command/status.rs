@@ -20,7 +20,8 @@ use crate::{
 };
 use quorate_config::AnswerRules;
 use quorate_gateway::{
-    DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus, ProgramRules, Status,
+    CheckpointVotes, DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus,
+    ProgramRules, Status,
 };
 use quorate_host::program::{CALLS_UNDETECTED, Profile, UserRules};
 use quorate_proof::Trust;
@@ -285,13 +286,21 @@ fn program_lines(status: &Status) -> Vec<(&'static str, String)> {
     let open = deployment.filter(|deployment| !deployment.accepted.is_empty());
     let rules = instance.and_then(|instance| instance.rules.as_ref());
     let days = status.log.as_ref().and_then(|log| log.erase_after_days);
+    let rehearsal = status.activity.rehearsal.as_ref();
     let lines = [
         ("program", program),
         ("deployment", open.map(|open| format!("accepted: {}", acceptances_text(open)))),
         ("checkpoints", rules.and_then(checkpoints_text)),
+        ("", status.activity.checkpoint_votes.as_ref().map(checkpoint_votes_text)),
+        ("rehearsal", rehearsal.map(|it| format!("of {}, for {} s", it.of, it.seconds))),
         ("erasure", days.map(|days| format!("requests are erased after {days} days"))),
     ];
     lines.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+fn checkpoint_votes_text(CheckpointVotes { accepted, needed }: &CheckpointVotes) -> String {
+    let voters = Vec::from_iter(accepted.iter().map(|id| format!("r{id}"))).join(", ");
+    format!("the next has the votes of {voters}; {needed} are needed")
 }
 
 fn checkpoints_text(rules: &ProgramRules) -> Option<String> {

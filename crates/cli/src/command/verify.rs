@@ -5,6 +5,7 @@ mod archive;
 mod call;
 #[cfg(target_os = "linux")]
 mod evidence;
+pub(super) mod proof_file;
 mod refresh;
 
 use crate::{
@@ -27,6 +28,9 @@ use std::path::{Path, PathBuf};
 
 const ENDED: &str = "this epoch has ended, so the proof is only as safe as its old keys";
 
+pub(super) const HEADERS_AS_SENT: &str = "the headers are those that were sent; under \
+    `users`, the application got only the signed person's name";
+
 #[derive(Debug, serde::Serialize)]
 struct SavedReport {
     #[serde(flatten)]
@@ -39,6 +43,7 @@ struct SavedReport {
 #[command(after_help = "Examples:\n  \
     quorate curl --save x http://127.0.0.1:7400/kv/greeting\n  \
     quorate verify --policy policy.txt --request x/request.http --response x/response.http\n  \
+    quorate verify --policy policy.txt handover.html\n  \
     quorate status --output json http://127.0.0.1:7400 | quorate verify --evidence -\n  \
     quorate verify --policy policy.txt --config r0/quorate.toml --evidence evidence.json\n  \
     quorate verify --policy policy.txt --call received.http --to https://bank.example/v1\n  \
@@ -50,13 +55,16 @@ pub(crate) struct Verify {
     policy: PolicyFile,
     #[command(flatten)]
     group: crate::groups::GroupChoice,
+    /// A file from `quorate log prove`
+    #[arg(conflicts_with_all = ["request", "response", "evidence", "archive", "call", "max_age"])]
+    file: Option<PathBuf>,
     /// The saved request, as HTTP/1.1 text
     #[arg(long, value_name = "FILE", requires = "response")]
-    #[arg(required_unless_present_any = ["evidence", "archive", "call"])]
+    #[arg(required_unless_present_any = ["evidence", "archive", "call", "file"])]
     request: Option<PathBuf>,
     /// The saved response, as HTTP/1.1 text
     #[arg(long, value_name = "FILE", requires = "request")]
-    #[arg(required_unless_present_any = ["evidence", "archive", "call"])]
+    #[arg(required_unless_present_any = ["evidence", "archive", "call", "file"])]
     response: Option<PathBuf>,
     /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
@@ -106,6 +114,10 @@ impl Verify {
                 console.note("warning: --max-age does not apply to an archive");
             }
             return archive::run(console, &self.policy, &self.group, path, self.entry);
+        }
+        if let Some(path) = &self.file {
+            return proof_file::run(console, &self.policy, path)
+                .inspect_err(|it| print_unverified(console, it));
         }
         if let Some((path, to)) = self.call.as_ref().zip(self.to.as_ref()) {
             return call::run(&self, path, to, console)

@@ -47,6 +47,7 @@ impl Status {
             return self;
         }
         self.is_public = true;
+        self.activity.commands.clear();
         if let Some(deployment) = &mut self.deployment {
             deployment.version = None;
             deployment.accepted.iter_mut().for_each(|accepted| accepted.version.clear());

@@ -270,6 +270,7 @@ pub(crate) fn status() -> Status {
         instance: None,
         problems: Vec::new(),
         deployment: None,
+        activity: Default::default(),
         answers: None,
         version: "0.1.0".to_owned(),
         operations: None,

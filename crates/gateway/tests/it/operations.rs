@@ -108,6 +108,8 @@ async fn the_web_page_runs_only_its_own_scripts() {
         ("/page.mjs", "text/javascript; charset=utf-8"),
         ("/status.mjs", "text/javascript; charset=utf-8"),
         ("/checker.mjs", "text/javascript; charset=utf-8"),
+        ("/search.mjs", "text/javascript; charset=utf-8"),
+        ("/exchange.mjs", "text/javascript; charset=utf-8"),
         ("/receipt.mjs", "text/javascript; charset=utf-8"),
         ("/verify.mjs", "text/javascript; charset=utf-8"),
     ] {

@@ -8,11 +8,15 @@ use super::{
     verdict::{Fault, Verdict},
 };
 use crate::CheckpointKind;
+use quorate_gateway::RunningRehearsal;
 use quorate_ledger::Disk;
 use quorate_replica::instance::CallLog as _;
 use quorate_system::locked;
 use quorate_types::{Digest, Index};
-use std::sync::Arc;
+use std::{
+    sync::{Arc, Weak},
+    time::Instant,
+};
 use tokio::{
     runtime::Builder,
     sync::{Mutex, Notify, oneshot, watch},
@@ -28,6 +32,8 @@ pub struct Rehearser<D> {
     parts: Arc<RehearsalParts<D>>,
     /// Held until a rehearsal's files are gone.
     turn: Arc<Mutex<()>>,
+    /// What is rehearsed, and since when. The rehearsal's thread owns it.
+    running: std::sync::Mutex<Weak<(&'static str, Instant)>>,
     deployment_waits: Notify,
     is_stopping: watch::Sender<bool>,
     /// What the checkpoints of one version have covered; `None` before its first pass.
@@ -42,6 +48,7 @@ impl<D: Disk> Rehearser<D> {
         Self {
             parts: parts.into(),
             turn: Arc::default(),
+            running: std::sync::Mutex::default(),
             deployment_waits: Notify::new(),
             is_stopping: watch::Sender::new(false),
             covered: std::sync::Mutex::default(),
@@ -140,6 +147,12 @@ impl<D: Disk> Rehearser<D> {
         self.run(None, checkpoint_change(kind, discarded, None)).await
     }
 
+    /// Returns the rehearsal that runs now.
+    pub fn running(&self) -> Option<RunningRehearsal> {
+        let (of, since) = *locked(&self.running).upgrade()?;
+        Some(RunningRehearsal { of: of.to_owned(), seconds: since.elapsed().as_secs() })
+    }
+
     /// Ends all rehearsals for good, and waits until their files are gone.
     pub async fn stop(&self) {
         self.is_stopping.send_replace(true);
@@ -163,6 +176,13 @@ impl<D: Disk> Rehearser<D> {
     async fn run_in_turn(&self, version: Option<Digest>, change: Change) -> Verdict {
         let turn = Arc::clone(&self.turn).lock_owned().await;
         let parts = Arc::clone(&self.parts);
+        let subject = match version {
+            Some(_version) => "a deployment",
+            None if change.asks_dump => "a dump",
+            None => "a checkpoint",
+        };
+        let running = Arc::new((subject, Instant::now()));
+        *locked(&self.running) = Arc::downgrade(&running);
         let (mut sender, receiver) = oneshot::channel();
         let work = move || {
             let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
@@ -173,7 +193,7 @@ impl<D: Disk> Rehearser<D> {
             // This waits for a copy of files that is still in progress.
             drop(runtime);
             parts.remove_files();
-            drop(turn);
+            drop((running, turn));
             let _ = sender.send(verdict);
         };
         // If no thread starts, the sender is dropped.

@@ -20,6 +20,7 @@ const HELD_IN_PUBLIC: &str = "no rehearsal of the next checkpoint has passed, as
 pub struct VoteStatus {
     hold: Mutex<Option<String>>,
     erasure: Mutex<Option<String>>,
+    voters: Mutex<Vec<u16>>,
 }
 
 fn publish(published: &Mutex<Option<String>>, code: &str, reason: Option<String>) {
@@ -41,6 +42,16 @@ impl VoteStatus {
     /// Publishes that an erasure lacks a checkpoint, and logs a change.
     pub fn publish_erasure(&self, reason: Option<String>) {
         publish(&self.erasure, ERASURE_NEEDS_CHECKPOINT, reason);
+    }
+
+    /// Publishes the ids of the members who have voted for the next checkpoint.
+    pub fn publish_voters(&self, voters: Vec<u16>) {
+        *locked(&self.voters) = voters;
+    }
+
+    /// Returns them.
+    pub fn voters(&self) -> Vec<u16> {
+        locked(&self.voters).clone()
     }
 
     /// Returns the problem of a replica that withholds its vote. The warning has the way out.

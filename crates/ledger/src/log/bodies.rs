@@ -105,6 +105,11 @@ pub(super) fn encode(item: &LogItem, stored: Option<StoredBody>, out: &mut Vec<u
     };
 }
 
+/// Whether a payload has an exchange, and that has its own body.
+pub(super) fn is_whole(payload: &[u8]) -> bool {
+    payload.first() == Some(&1)
+}
+
 /// Decodes the payload of an exchange's frame.
 pub(super) fn decode(
     disk: &impl Disk,

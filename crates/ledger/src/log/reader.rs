@@ -457,6 +457,43 @@ pub struct LogItems<'r, D> {
 }
 
 impl<D: Disk> LogItems<'_, D> {
+    /// Passes over the next item if it has a whole exchange whose stored bytes are not wanted. It
+    /// checks only their checksum, and decodes nothing. Returns whether it has.
+    pub fn skip_unless(&mut self, is_wanted: impl FnOnce(&[u8]) -> bool) -> Result<bool, LogError> {
+        let index = self.next;
+        if index >= self.size || index < self.pruned.below {
+            return Ok(false);
+        }
+        // Reading the item names any damage.
+        let Some(&[high, low]) = self.entries.peek(2)? else { return Ok(false) };
+        let length = 2 + usize::from(u16::from_be_bytes([high, low]));
+        let (Some(entry), Some(frame), Some(leaf)) = (
+            self.entries.peek(length)?,
+            self.exchanges.peek_frame(EXCHANGE_BYTES_MAX)?,
+            self.leaves.peek(Digest::SIZE)?.and_then(<[u8]>::first_chunk),
+        ) else {
+            return Ok(false);
+        };
+        let is_skipped = |payload: &[u8]| bodies::is_whole(payload) && !is_wanted(payload);
+        if !frame_payload(frame, index, &entry[2..]).is_some_and(is_skipped) {
+            return Ok(false);
+        }
+        self.leaf = Digest(*leaf);
+        let frame_length = frame.len();
+        self.entries.take(length)?;
+        self.exchanges.take(frame_length)?;
+        self.leaves.take(Digest::SIZE)?;
+        self.ends = [self.ends[0] + length as u64, self.ends[1] + frame_length as u64];
+        self.next += 1;
+        Ok(true)
+    }
+
+    /// Returns the leaf hash of the last item that was read or passed over.
+    #[must_use]
+    pub fn leaf(&self) -> Digest {
+        self.leaf
+    }
+
     fn read(&mut self, index: u64) -> Result<LogItem, LogError> {
         let too_short = |file| corrupt(file, index, "the file ends before the record does");
         let length = self.entries.peek(2)?.ok_or_else(|| too_short(ENTRIES))?;
@@ -515,11 +552,11 @@ fn checked_payload<'a>(index: u64, entry: &[u8], frame: &'a [u8]) -> Result<&'a 
 }
 
 /// Finds the first match in `low..high` by binary search. Returns `high` if there is none.
-fn first_match(
+pub fn first_match<E>(
     mut low: u64,
     mut high: u64,
-    is_match: impl Fn(u64) -> Result<bool, LogError>,
-) -> Result<u64, LogError> {
+    is_match: impl Fn(u64) -> Result<bool, E>,
+) -> Result<u64, E> {
     while low < high {
         let middle = low + (high - low) / 2;
         (low, high) = if is_match(middle)? { (low, middle) } else { (middle + 1, high) };

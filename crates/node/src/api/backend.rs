@@ -375,6 +375,7 @@ impl Node {
             problems: self.problems(instance.as_ref(), audience),
             instance,
             deployment: deployments::status(&self.deployments(), config.committee()),
+            activity: self.activity(),
             answers: self.answers(),
             log: self.log(),
             lanes: latest.lanes.iter().map(lane).collect(),
@@ -393,7 +394,7 @@ impl Node {
     }
 
     /// Returns the program's plan, unless reading its files could hang the page that says why.
-    fn readable_program(&self) -> Option<&ProgramPlan> {
+    pub(super) fn readable_program(&self) -> Option<&ProgramPlan> {
         if self.status.is_disk_stalled() { None } else { self.config.program() }
     }
 

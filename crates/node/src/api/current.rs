@@ -2,9 +2,11 @@
 
 use super::backend::Node;
 use crate::driver::thread::MAY_TAKE_EFFECT;
+use bytes::Bytes;
 use quorate_gateway::{
-    Audience, Backend, Fault, NewAcceptance, NewVersion, OperationsBackend, RecordedAcceptance,
-    Resource, ResourceBody, StagedVersion, Status, TimedResponse, codes::EPOCH_CHANGE,
+    Audience, Backend, Fault, LogQuery, NewAcceptance, NewVersion, OperationsBackend,
+    RecordedAcceptance, Resource, ResourceBody, StagedVersion, Status, TimedResponse,
+    codes::EPOCH_CHANGE,
 };
 use quorate_proof::{GroupId, Policy, ReadKind};
 use quorate_types::{Index, Proven, Refusal, Request};
@@ -160,6 +162,10 @@ impl OperationsBackend for CurrentNode {
 
     async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         self.get().fetch(resource).await
+    }
+
+    async fn search(&self, query: LogQuery) -> Result<Bytes, Refusal> {
+        self.get().search(query).await
     }
 
     async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {

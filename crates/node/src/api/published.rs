@@ -84,6 +84,10 @@ impl PublishedLog {
         Ok(Proven { response: exchange.response, facts, proof: self.proof(index)? })
     }
 
+    pub(super) fn reader(&self) -> &LogReader<FileDisk> {
+        &self.reader
+    }
+
     /// Returns the number of entries in the log.
     pub(crate) fn size(&self) -> u64 {
         self.reader.size()
@@ -280,7 +284,7 @@ fn not_found(detail: &str) -> Refusal {
     Refusal::new(404, "not-found", detail)
 }
 
-fn unreadable(error: LogError) -> Refusal {
+pub(super) fn unreadable(error: LogError) -> Refusal {
     error!(%error, code = error.code(), "the log could not be read");
     Refusal::new(503, "log-unreadable", "the log here cannot be read; ask another replica")
 }

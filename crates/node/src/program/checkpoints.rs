@@ -208,6 +208,7 @@ impl Voter<'_> {
             needs_restart: false,
         };
         self.instance.votes.publish_erasure(None);
+        self.instance.votes.publish_voters(Vec::new());
         round
     }
 
@@ -265,6 +266,9 @@ impl Voter<'_> {
             if let Ok(longer) = read.await {
                 *tail = longer;
             }
+            let members = self.node.config.committee().replicas();
+            let voters = members.filter(|member| tail.has_voted(*member, tail.since));
+            self.instance.votes.publish_voters(voters.map(|member| member.0).collect());
         }
         tail.next >= end
     }

@@ -22,6 +22,7 @@ mod status;
 pub(crate) use erasure::{Errand, probe_path};
 pub(crate) use status::PruningStatus;
 
+use crate::record::Organisations;
 use crate::{peers::checkpoints::Checkpoints, storage::log_writer::LogWriter};
 use erasure::{Deadline, Overdue};
 use limits::{KeepLimits, Needed};
@@ -291,6 +292,8 @@ impl Pruner {
             return Ok((archived, false));
         }
         quorate_ledger::policies::update(&disk, &policies)?;
+        let names = Organisations::of(&super::backup::versions_in(&self.data));
+        names.add_to_archive(folder).map_err(|it| DiskError::from_io("write", "the names", it))?;
         let written = archive::write(&self.reader, archived, wanted, &disk, &self.writer)?;
         Ok((written.map_or(archived, |part| part.end), written.is_some()))
     }

@@ -426,6 +426,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The log's name is not NAME/quorate/CHAIN/MODEL. CHAIN must be 16 lower-case hex digits, \
          and MODEL `bft` or `hybrid`.";
     // Files of saved exchanges.
+    "proof-file-malformed":
+        "The file does not have exactly one block as `quorate log prove` writes it. It is another \
+         file, was cut off, or is from a later release. Ask for the original, as an attachment.";
     "file-truncated":
         "A saved request or response lacks the empty line after its headers. The file was cut \
          off; save the exchange again.";

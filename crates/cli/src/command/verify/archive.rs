@@ -1,11 +1,13 @@
 //! `quorate verify --archive`: checks the files that `quorate archive` or a replica wrote.
 
-use super::{ENDED, PolicyFile, print_unverified};
+use super::{ENDED, HEADERS_AS_SENT, PolicyFile, print_unverified};
 use crate::{Console, Exit, Failure};
 use quorate_audit::{archive::ArchiveFiles, exchanges::ExchangeCheck, finding::Finding};
 use quorate_ledger::archive::ArchivePart;
+use quorate_node::record::Organisations;
 use quorate_proof::{Entry, PolicyChain, RequestRules, Strict, leaf_hash, state_digest};
 use quorate_replica::{Signatures, entries::lacks_exchange, signatures::record_of};
+use quorate_system::text::{utc, visible};
 use quorate_types::{Exchange, Head, Index, LogItem};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -39,7 +41,10 @@ pub(super) fn run(
         return Err(Failure::usage("audit-folder", "the archive contains no file"));
     };
     let (mut json, text) = match (entry, shown) {
-        (Some(index), Some(exchange)) => describe(index, exchange.as_ref()),
+        (Some(_index), Some((entry, exchange))) => {
+            let names = proves_signer.then(|| files.organisations());
+            describe(&entry, exchange.as_ref(), names.as_ref())
+        }
         (Some(index), None) => {
             let message = format!("the archive holds entries {} to {}", first.first, last.end - 1);
             return Err(Failure::usage("archive-incomplete", message)
@@ -66,6 +71,9 @@ pub(super) fn run(
             console.note(SIGNER_UNPROVEN);
         }
     }
+    if json["signer"]["person"].is_string() && console.is_json() {
+        console.note(format_args!("note: {HEADERS_AS_SENT}"));
+    }
     if ended {
         console.note(format_args!("note: {ENDED}"));
     }
@@ -77,8 +85,8 @@ pub(super) fn run(
 struct Summary {
     entries: u64,
     exchanges: u64,
-    /// `Some` if the requested entry was found. The inner value is its exchange, if it has one.
-    shown: Option<Option<Exchange>>,
+    /// The requested entry if it was found, and its exchange if it has one.
+    shown: Option<(Entry, Option<Exchange>)>,
     /// Whether it is certain who has signed the requests, if anybody.
     proves_signer: bool,
     /// Whether the epoch of the last file's signers has ended.
@@ -116,7 +124,7 @@ fn verify(
             }
             history.add(&logged, &item)?;
             if entry == Some(index) {
-                summary.shown = Some(item.exchange);
+                summary.shown = Some((logged, item.exchange));
             }
         }
         // Thus the newest keys vouch for the earlier files too.
@@ -186,21 +194,32 @@ impl SignatureHistory {
     }
 }
 
-/// Describes an entry, as JSON and as text.
-fn describe(index: u64, exchange: Option<&Exchange>) -> (Value, String) {
+/// Describes an entry, as JSON and as text. It has `names` only if its signer is proven.
+fn describe(
+    entry: &Entry,
+    exchange: Option<&Exchange>,
+    names: Option<&Organisations>,
+) -> (Value, String) {
+    let (index, time) = (entry.index.0, utc(entry.time));
     let Some(exchange @ Exchange { request, response }) = exchange else {
-        return (json!({ "index": index }), format!("entry {index} holds no exchange"));
+        let text = format!("entry {index} holds no exchange\ntime      {time}");
+        return (json!({ "index": index, "time": time }), text);
     };
+    let signer = names.and_then(|names| names.signer_of(request));
     let query = if request.query == "?" { "" } else { &request.query };
     let text = format!(
-        "entry {index}: {} {}{query}: {}, {} bytes\n{}",
+        "entry {index}: {} {}{query}: {}, {} bytes\ntime      {time}\n{}{}",
         request.method,
         request.path,
         response.status,
         response.body.len(),
+        signer.as_ref().map(|signer| format!("signer    {signer}\n")).unwrap_or_default(),
         String::from_utf8_lossy(&response.body)
     );
-    (quorate_node::exchange_json(Index(index), exchange), text)
+    let mut json = quorate_node::exchange_json(Index(index), exchange);
+    json["time"] = time.into();
+    json["signer"] = json!(signer);
+    (json, visible(&text, "\n\t"))
 }
 
 #[cfg(test)]
@@ -213,7 +232,9 @@ mod tests {
         let home = crate::stored_logs::Unpacked::new("stored/audited-0.6.0.tar.xz");
         home.write_archive(&home.read("kv/policy.txt", "kv/backup"), &[0, 4]).unwrap();
         let shown = home.run("verify --policy ~/kv/policy.txt --archive ~/archive --entry 0");
-        assert_eq!(shown.unwrap(), json!({ "verified": true, "index": 0, "ended": false }));
+        let mut shown = shown.unwrap();
+        assert!(shown["time"].take().as_str().unwrap().starts_with("202"));
+        assert_eq!(shown, json!({ "verified": true, "index": 0, "time": null, "ended": false }));
     }
 
     #[test]

@@ -107,16 +107,8 @@ pub(super) fn end_time(reader: &Reader) -> Result<UnixMillis, LogError> {
 
 /// Finds the first kept entry that is not older than `time`. The entries' times ascend.
 pub(super) fn first_since(reader: &Reader, time: UnixMillis) -> Result<u64, LogError> {
-    let (mut low, mut high) = (reader.pruned_below(), reader.size());
-    while low < high {
-        let middle = low + (high - low) / 2;
-        if time_of(reader, middle)? >= time {
-            high = middle;
-        } else {
-            low = middle + 1;
-        }
-    }
-    Ok(low)
+    let is_since = |index| Ok(time_of(reader, index)? >= time);
+    quorate_ledger::first_match(reader.pruned_below(), reader.size(), is_since)
 }
 
 pub(super) fn time_of(reader: &Reader, index: u64) -> Result<UnixMillis, LogError> {

@@ -51,6 +51,7 @@ fn status(id: u16) -> Status {
         instance: None,
         problems: Vec::new(),
         deployment: None,
+        activity: Default::default(),
         answers: None,
         version: "0.1.0".to_owned(),
         operations: None,
