@@ -74,7 +74,9 @@ impl Budget {
         let read =
             File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
         if read.map_err(|error| problem(&error.to_string()))? as u64 > FILE_BYTES_MAX {
-            return Err(problem("it is longer than 1 MiB"));
+            return Err(problem(
+                "it is longer than 1 MiB, and no packed file, unless a damaged one",
+            ));
         }
         self.spend(Size { values: 0, bytes: bytes.len() }).map_err(problem).and(Ok(bytes))
     }

@@ -228,7 +228,8 @@ impl<'a> Loader<'a> {
         let [below, own] = [included, Some(&file.tree)]
             .map(|tree| tree.and_then(|tree| tree.get("services")?.get(other_name)));
         if below.or(own).is_none() {
-            return Err(problem(&format!("that file has no service {other_name:?}")));
+            let shown = text_of("file").unwrap_or("this file");
+            return Err(problem(&format!("{shown} has no service {other_name:?}")));
         }
         self.enter(&file.tree.place.file, other_name).map_err(problem)?;
         let further = own.map(|own| self.base_of(other_name, own, (file, included), extended));

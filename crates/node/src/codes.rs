@@ -386,8 +386,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "program-service-ended":
         "One of the program's services has exited, and the others go on. As under Docker, it starts \
          again only as its `restart` says, and waits for up to a minute if it keeps exiting. Every \
-         checkpoint and deployment starts it too. Read its output with `quorate logs`. Then deploy \
-         the Compose file with `restart: always`, or with a corrected image.";
+         checkpoint and deployment starts it too. Read its output with `quorate logs`. If it keeps \
+         exiting, deploy a corrected image, because requests wait during each restart. If it stays \
+         ended, deploy the Compose file with `restart: always`.";
     "user-cookie-dropped":
         "Under `users`, a cookie comes back to the program only if no server could read another \
          one in it, which might be somebody else's session. So its value may have no quote inside, \

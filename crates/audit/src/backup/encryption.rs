@@ -80,13 +80,15 @@ impl Encryption {
         if let Some((secret, _file)) = find(files, &self.secret) {
             return Ok(self.derive(&secret));
         }
-        let errors = files.iter().filter(|file| file.exists());
-        let mut errors = errors.filter_map(|file| CommonSecret::read_file(file.clone()).err());
-        let cause = errors.next().map(|error| format!(" ({error})")).unwrap_or_default();
+        let finding = |file: &PathBuf| match CommonSecret::read_file(file.clone()) {
+            _ if !file.exists() => format!("; {} does not exist", file.display()),
+            Ok(_secret) => format!("; {} is another secret", file.display()),
+            Err(error) => format!("; {error}"),
+        };
         let message = format!(
-            "the backup is encrypted, and no file here has its secret{cause}, which is in a \
-             member's {}; pass it with --secret",
-            self.file.display()
+            "the backup is encrypted, and its secret is in a member's {}; pass it with --secret{}",
+            self.file.display(),
+            String::from_iter(files.iter().map(finding))
         );
         Err(Error::usage("backup-secret", message)
             .hint("or copy that file to the same place in your folder"))

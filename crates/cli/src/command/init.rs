@@ -170,7 +170,6 @@ fn print_created(program: &Program, console: &Console, created: &CreatedCluster)
     if let Some(config) = created.configs.first() {
         console.note(format_args!("  {name} start --config {}", config.display()));
     }
-    console.note(BACKUP_ADVICE);
     if !created.exposed.is_empty() {
         print_tls_advice(program, console);
     }

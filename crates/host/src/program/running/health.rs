@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
+use tracing::warn;
 
 /// The findings about one start of a program.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,8 @@ struct Findings {
     has_failures: bool,
     /// The services with a port that have failed.
     crashed: BTreeSet<String>,
+    /// The services whose exits the replica's log has named.
+    logged: BTreeSet<String>,
 }
 
 /// A service without which the program goes on.
@@ -68,7 +71,12 @@ impl Health {
 
     /// Notes that a service has ended, or runs again.
     pub(super) fn note_service(&self, name: &str, service: Option<EndedService>) {
-        let ended = &mut locked(&self.0).ended;
+        let Findings { ended, logged, .. } = &mut *locked(&self.0);
+        if let Some(problem) = service.and_then(|it| it.problem(&format!("the service {name:?}")))
+            && logged.insert(name.to_owned())
+        {
+            warn!(code = problem.code, "{}", problem.reason);
+        }
         match service {
             Some(service) => ended.insert(name.to_owned(), service),
             None => ended.remove(name),
