@@ -396,7 +396,7 @@ stage_clients() {
         QUORATE_PORT=5100 .ci/javascript-client "$BUILT/debug/quorate" "$LOGS/javascript-client" |
             tee "$LOGS/clients.log"
         count=$((count + $(count_after passed < "$LOGS/clients.log")))
-        QUORATE=$TARGET/debug/quorate node --test --test-reporter=tap \
+        QUORATE=$TARGET/debug/quorate QUORATE_PORT=5100 node --test --test-reporter=tap \
             crates/gateway/ui/*.test.mjs | tee "$LOGS/clients.log"
         count=$((count + $(sed -n 's/^# pass \([0-9]*\)$/\1/p' "$LOGS/clients.log")))
         readmes+=("$dir/javascript/README.md")

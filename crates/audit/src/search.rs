@@ -1,7 +1,8 @@
 //! Finds entries in a data folder, a backup or an archive, up to its newest certified head.
 //!
 //! The log is cut into parts, which threads read at the same time. A part's rows are handed on only
-//! once each has passed the audit's check of an exchange, and the part's entries lead to a certified head.
+//! once each has passed the audit's check of an exchange, and the part's entries lead to a
+//! certified head.
 
 mod part;
 

@@ -3,8 +3,10 @@
 mod edits;
 mod forged;
 mod outsider;
+mod proofs;
 mod pruning;
 mod recovery;
+mod search;
 mod since;
 
 use crate::{Failure, Program, command::Command, console::tests::json_lines};
@@ -40,18 +42,20 @@ impl Unpacked {
     /// Runs a command, in which `~` stands for this folder. Returns its result, without its
     /// duration.
     pub(crate) fn run(&self, line: &str) -> Result<Value, Failure> {
+        let mut result = self.lines(line)?.pop().unwrap();
+        result.as_object_mut().unwrap().remove("elapsed_s");
+        Ok(result)
+    }
+
+    /// Like [`Self::run`], but returns all its lines.
+    fn lines(&self, line: &str) -> Result<Vec<Value>, Failure> {
         let home = self.0.path().to_str().unwrap();
         let words = ["quorate"].into_iter().chain(line.split(' '));
         let parser = Command::augment_subcommands(clap::Command::new("quorate"));
         let matches = parser.get_matches_from(words.map(|word| word.replace('~', home)));
         let (command, mut failure) = (Command::from_arg_matches(&matches).unwrap(), None);
-        let mut lines = json_lines(|console| failure = command.run(&Program::new(), console).err());
-        if let Some(failure) = failure {
-            return Err(failure);
-        }
-        let mut result = lines.pop().unwrap();
-        result.as_object_mut().unwrap().remove("elapsed_s");
-        Ok(result)
+        let lines = json_lines(|console| failure = command.run(&Program::new(), console).err());
+        failure.map_or(Ok(lines), Err)
     }
 
     pub(crate) fn policies(&self, policy: &str) -> PolicyChain {

@@ -18,7 +18,7 @@ export function findBrowser() {
   return names.find((name) => spawnSync(name, ["--version"], { timeout: 20_000 }).status === 0);
 }
 
-/** Opens a page, and returns { run, until, screenshot, dark, close }. */
+/** Opens a page, and returns { run, until, screenshot, dark, visit, saveTo, close }. */
 export async function openPage(browser, url, { width = 1100, height = 1400 } = {}) {
   const folder = mkdtempSync(join(tmpdir(), "quorate-browser-"));
   const child = spawn(browser, [
@@ -65,7 +65,16 @@ export async function openPage(browser, url, { width = 1100, height = 1400 } = {
     return Buffer.from(data, "base64");
   };
   await until('location.href !== "about:blank" && document.readyState === "complete"');
-  return { run, until, screenshot, dark, close };
+  /** Loads another page. */
+  const visit = async (next) => {
+    await run("window.isOld = true");
+    await sendToPage("Page.navigate", { url: next });
+    await until('!window.isOld && document.readyState === "complete"');
+  };
+  /** Lets downloads go into a folder. */
+  const saveTo = (downloadPath) =>
+    send("Browser.setDownloadBehavior", { behavior: "allow", downloadPath });
+  return { run, until, screenshot, dark, visit, saveTo, close };
 }
 
 /** Returns a function that sends a command. Messages are NUL-terminated JSON on fds 3 and 4. */

@@ -123,6 +123,20 @@ test("the page shows names, warnings and versions as text, and in full", { skip 
   await page.until('!document.body.innerText.includes("quorate deploy")');
 });
 
+test("the page names the missing voters, and a running rehearsal", { skip }, async (t) => {
+  const version = "ab".repeat(32);
+  const page = await openWith(t, {
+    replica: 0, replicas: 3, origin: STATUS.origin, primary: 0, divergent: [],
+    peers: [{ id: 1, connected: true }, { id: 2, name: "c.example/r2", connected: true }],
+    deployment: { accepted: [{ replica: 0, version }], needed: 3 },
+    commands: { [version]: "migrate <b>" }, checkpoint_votes: { accepted: [1, 2], needed: 3 },
+    rehearsal: { of: "a dump", seconds: 130 },
+  });
+  const shown = await page.until('/dump/.test(document.body.innerText) && document.body.innerText');
+  assert.match(shown, /command: +migrate <b>\naccepted: +r0 .*\nmissing: +r1, r2 \(c.example/);
+  assert.match(shown, /checkpoint\s+accepted: +r1, r2 .*\nmissing: +r0\n[^]*a dump .* for 2 min/i);
+});
+
 test("the page shows a sequencer's status, and a promise as a promise", { skip }, async (t) => {
   const page = await openWith(t, STATUS);
   await page.until('document.getElementById("title").textContent === "sequencer s1"');

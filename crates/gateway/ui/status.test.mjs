@@ -16,11 +16,15 @@ test("a service inside the replicas has no instances", () => {
   assert.equal(describeInstance(0, { replica: 0, divergent: [charge] }), undefined);
 });
 
-test("only the local instance is known to be healthy", () => {
+test("another member's instance is shown as it was last seen", () => {
   assert.deepEqual(describeInstance(0, status("in-step")), { text: "in step", kind: "good" });
-  const unknown = { text: "unknown", kind: "" };
+  const unknown = { text: "no request since this replica started", kind: "" };
   assert.deepEqual(describeInstance(1, status("in-step")), unknown);
   assert.deepEqual(describeInstance(3, status("in-step", charge)), unknown);
+  const reports = [{ id: 1, seconds: 5 }, { id: 2, seconds: 7300 }];
+  const seen = (id) => describeInstance(id, { ...status("in-step"), reports });
+  assert.deepEqual(seen(1), { text: "agreed 5 s ago", kind: "good" });
+  assert.deepEqual(seen(2), { text: "agreed 2 h ago", kind: "" });
 });
 
 test("a ready replica with a problem does not look healthy", () => {

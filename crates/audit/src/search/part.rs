@@ -109,8 +109,8 @@ impl<'a> PartSearch<'a> {
     }
 }
 
-/// The last leaf's path has the roots of the subtrees with all earlier leaves. An entry names its own
-/// position, so it does not matter where in the path a root is.
+/// The last leaf's path has the roots of the subtrees with all earlier leaves. An entry names its
+/// own position, so it does not matter where in the path a root is.
 fn are_certified<D: Disk>(
     log: &LogReader<D>,
     first: u64,

@@ -276,6 +276,20 @@ impl Deploy {
         self.propose(&proposal, request, console).await
     }
 
+    /// Waits for a rollout, and with `--wait` also for the missing votes.
+    async fn follow(
+        &self,
+        reached: &[Endpoint],
+        rollout: Rollout<'_>,
+    ) -> Result<Progress, Failure> {
+        loop {
+            match wait_for_rollout(reached, rollout).await? {
+                Progress::AwaitingQuorum(_) if self.wait => sleep(POLL_PERIOD).await,
+                progress => return Ok(progress),
+            }
+        }
+    }
+
     /// Votes, waits for the outcome, and prints that.
     async fn propose(
         &self,
@@ -299,13 +313,7 @@ impl Deploy {
         } else if withdraws && !is_deployed(&reached, &version).await? {
             Progress::Kept
         } else {
-            let rollout = Rollout { version: &version, is_old: is_running };
-            loop {
-                match wait_for_rollout(&reached, rollout).await? {
-                    Progress::AwaitingQuorum(_) if self.wait => sleep(POLL_PERIOD).await,
-                    progress => break progress,
-                }
-            }
+            self.follow(&reached, Rollout { version: &version, is_old: is_running }).await?
         };
         let sequencers = sequencers_of(&reached).await;
         let is_local = target.keys.is_none();

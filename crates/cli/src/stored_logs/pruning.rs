@@ -34,7 +34,7 @@ async fn audit_after(change: impl FnOnce(&Path, Log<FileDisk>)) -> AuditResult<S
     Ok(AuditReport::new(&policies, report.await?).text())
 }
 
-fn prune_most(log: &mut Log<FileDisk>) -> u64 {
+pub(super) fn prune_most(log: &mut Log<FileDisk>) -> u64 {
     let size = log.reader().certificate_covering(Index(800)).unwrap().unwrap().head.size;
     log.put_seal(quorate_ledger::Seal { size, signatures: Digest::ZERO }).unwrap();
     log.sync().unwrap();

@@ -10,7 +10,8 @@ use std::{collections::BTreeSet, sync::LazyLock};
 
 const MASK: &str = "***";
 
-/// A name suggests a credential if it contains one of the first, or has one of the second as a word.
+/// A name suggests a credential if it contains one of the first, or has one of the second as a
+/// word.
 const PARTS: &str =
     "passw passphrase secret token credential cookie csrf xsrf authorization session apikey";
 const WORDS: &str = "pass pwd pw key auth otp totp pin sig signature jwt";

@@ -137,6 +137,35 @@ impl Fixture {
     }
 }
 
+/// The log names whoever has signed, and not whom a request claims to be from.
+fn check_record(Fixture { user, .. }: &Fixture) {
+    let log = |line: &str| user.line(&format!("log {line} --config cluster/r3/quorate.toml"));
+    let rows = log("--user acme.ana --method POST").exits(0).stdout;
+    let [row] = Vec::from_iter(rows.lines())[..] else { panic!("{rows}") };
+    assert!(row.contains("acme.ana (key ") && row.ends_with("200  POST /"), "{row}");
+    let forged = log("--grep forged --status 200").exits(0).stdout;
+    assert!(forged.contains("dyn.ana") && !forged.contains("acme"), "{forged}");
+    let all = log("--csv").exits(0).stdout;
+    user.line("snapshot --config cluster/r3/quorate.toml --no-audit backup").exits(0);
+    user.line("archive --config cluster/r3/quorate.toml archive").exits(0);
+    assert_eq!(
+        [log("--csv backup"), log("--csv archive")].map(|it| it.exits(0).stdout),
+        [&*all; 2]
+    );
+    user.line("log --policy cluster/policy.txt backup").fails(2, "backup-secret");
+
+    let entry = row.split_whitespace().next().unwrap();
+    let shown = log(&format!("show {entry}")).exits(0).stdout;
+    assert!(shown.contains("cookie: ***") && !shown.contains("bound-request"), "{shown}");
+    assert!(log(&format!("show {entry} --reveal")).stdout.contains("cookie: sid="));
+    let prove = format!("prove {entry} --out proof.html archive");
+    log(&prove).fails(2, "proof-discloses");
+    log(&format!("{prove} --reveal")).exits(0);
+    let proven = user.line("verify --policy cluster/policy.txt proof.html").exits(0);
+    assert!(proven.stdout.contains("person    ana\n") && proven.stdout.contains("| first\n"));
+    assert!(proven.stderr.contains("calls the signer acme"), "{proven:?}");
+}
+
 #[test]
 fn an_operator_with_all_the_data_can_write_only_as_its_own_people() {
     let Some((fixture, _dev)) = start() else { return };
@@ -161,6 +190,8 @@ fn an_operator_with_all_the_data_can_write_only_as_its_own_people() {
     let own = fixture.curl(&[&as_ana[..], &["--sign=dyn.key"]].concat()).exits(0).stdout;
     assert!(own.contains("first;dyn.ana None forged;\ndyn.example "), "{own}");
     assert!(!own.contains("authorization") && !own.contains("x-role"), "{own}");
+
+    check_record(&fixture);
 
     let navigation = ["Accept: text/html", "Sec-Fetch-Mode: navigate", "X-User: Ana Smith"];
     for (headers, status, code) in
