@@ -61,7 +61,7 @@ impl ArchiveFiles {
     /// Returns the names that it has for the signers' keys.
     #[must_use]
     pub fn organisations(&self) -> Organisations {
-        Organisations::in_archive(&self.folder)
+        Organisations::in_folder(&self.folder)
     }
 
     /// Opens a file.

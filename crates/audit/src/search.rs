@@ -104,6 +104,8 @@ pub struct Covered {
     pub searched: Range<u64>,
     /// The ranges among those whose exchanges were pruned, erased or never fetched.
     pub missing: Vec<Range<u64>>,
+    /// The entries before this one were checked only with the keys of an epoch that has ended.
+    pub ended_before: Option<u64>,
     /// How many matches were handed on.
     pub matches: u64,
     /// The last entry so far that has its exchange.
@@ -121,6 +123,7 @@ impl Covered {
             }
         }
         self.last_exchange = self.last_exchange.max(found.last_exchange);
+        self.ended_before = self.ended_before.max(found.has_ended.then_some(found.entries.end));
         self.matches += found.matches.len() as u64;
         self.searched.end = found.entries.end;
     }
@@ -189,7 +192,9 @@ impl Search<'_> {
             Source::Folder(folder) => {
                 let certified = folder.head(self.policies)?;
                 let size = certified.head.size;
-                let Range { start, end } = folder.read(|log| self.filter.in_time_of(log, size))?;
+                let entries = self.entries.start.min(size)..self.entries.end.min(size);
+                let Range { start, end } =
+                    folder.read(|log| self.filter.in_time_of(log, entries.clone()))?;
                 // The entries' times ascend, so one more entry at each end proves the range.
                 let margin = u64::from(self.checks_all);
                 let in_time = start.saturating_sub(margin)..end + margin;
@@ -215,6 +220,7 @@ impl Search<'_> {
             stored,
             searched: start..start,
             missing: Vec::new(),
+            ended_before: None,
             matches: 0,
             last_exchange: None,
         };
@@ -228,7 +234,7 @@ impl Search<'_> {
             let file = files.open(files.parts[position as usize], self.policies);
             Ok::<_, AuditError>(file.map_err(to_audit_error)?.certificate().record.time)
         };
-        let Range { start, end } = self.filter.in_time(files.parts.len() as u64, time_of)?;
+        let Range { start, end } = self.filter.in_time(0..files.parts.len() as u64, time_of)?;
         Ok(part(start).map_or(u64::MAX, |it| it.first)..part(end).map_or(u64::MAX, |it| it.end))
     }
 

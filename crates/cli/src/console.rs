@@ -2,6 +2,7 @@
 
 use crate::{Failure, silence::Activity};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use quorate_system::text::visible;
 use serde::Serialize;
 use std::{
     io::{self, ErrorKind, IsTerminal as _, Write as _},
@@ -177,7 +178,8 @@ impl Console {
             }}));
             return;
         }
-        self.note(format_args!("error[{}]: {}", failure.code, failure.message));
+        // A message may quote a file that somebody else has written.
+        self.note(format_args!("error[{}]: {}", failure.code, visible(&failure.message, "\n\t")));
         if let Some(hint) = &failure.hint {
             self.note(format_args!("hint: {hint}"));
         }

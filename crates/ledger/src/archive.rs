@@ -11,11 +11,13 @@
 use crate::{
     buffered_reader::BufferedReader,
     disk::{Disk, DiskError, truncate_file},
-    format::{FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, push_frame},
+    format::{
+        FRAME_BYTES, FileKind, HEADER_BYTES, Header, HeaderError, Owner, frame_payload, push_frame,
+    },
     log::{ENTRY_BYTES_MAX, EXCHANGE_BYTES_MAX, LogError, LogReader},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_proof::{Frontier, PolicyChain, Strict, epochs::SavedProofError, leaf_hash};
+use quorate_proof::{EpochKind, Frontier, PolicyChain, Strict, epochs::SavedProofError, leaf_hash};
 use quorate_types::{Chain, Index, LogItem, ReplicaId, StableCertificate, Wire};
 use std::fmt;
 
@@ -172,6 +174,17 @@ pub fn covering_parts(parts: &[ArchivePart]) -> Result<Vec<ArchivePart>, Archive
         next = part.end;
     }
     Ok(chosen)
+}
+
+/// Returns how far the file that begins at `first` may reach. It ends at a split, because a half's
+/// head proves no request of the other half's tenants.
+#[must_use]
+pub fn size_max(policies: &PolicyChain, first: u64, wanted: u64) -> u64 {
+    let splits = policies.proofs().filter(|proof| proof.next.kind == EpochKind::Split);
+    splits
+        .map(|proof| proof.certificate.head.size)
+        .filter(|size| *size > first)
+        .fold(wanted, u64::min)
 }
 
 /// Writes one file with the log from `first` up to a certified head of at most `size_max` entries.
@@ -342,6 +355,29 @@ pub struct ArchiveItems<'a, D> {
 }
 
 impl<D: Disk> ArchiveItems<'_, D> {
+    /// Passes over the next item if it has an exchange whose stored bytes are not wanted. It checks
+    /// only their checksum, and decodes nothing. Returns whether it has.
+    pub fn skip_unless(
+        &mut self,
+        is_wanted: impl FnOnce(&[u8]) -> bool,
+    ) -> Result<bool, ArchiveError> {
+        let index = self.frontier.size();
+        // Reading the item names any damage.
+        let Some(frame) = self.reader.peek_frame(ITEM_BYTES_MAX)? else { return Ok(false) };
+        if index >= self.archive.part.end || is_wanted(frame) {
+            return Ok(false);
+        }
+        let parts = frame_payload(frame, index, ITEM).and_then(|payload| {
+            let (length, rest) = payload.split_first_chunk()?;
+            rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+        });
+        let Some((entry, [1, ..])) = parts else { return Ok(false) };
+        self.frontier.push(leaf_hash(entry));
+        let length = frame.len();
+        self.reader.take(length)?;
+        Ok(true)
+    }
+
     fn read(&mut self) -> Result<Option<LogItem>, ArchiveError> {
         let ArchiveReader { part, file, description, .. } = self.archive;
         let damaged = |reason: String| ArchiveError::Damaged { file: file.clone(), reason };

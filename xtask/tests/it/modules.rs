@@ -53,9 +53,9 @@ const PROGRAM_LAYERS: &str = "running output_files report system states confinem
                               descendants exits process_status restart_policy files edition";
 
 /// The modules of `audit`, likewise.
-const AUDIT_LAYERS: &str = "search archive outsider export walk upstream shortcut program differences \
-                            tiles source folder sequencer summary exchanges signatures replay \
-                            since evidence finding backup overlay files events error Listener \
+const AUDIT_LAYERS: &str = "search archive outsider export walk upstream shortcut program \
+                            differences tiles source folder sequencer summary exchanges \
+                            signatures replay since evidence finding backup overlay files events error Listener \
                             Event Error ErrorKind";
 
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the

@@ -20,18 +20,29 @@ pub(super) struct Found {
     /// The ranges of requests without their exchanges, each after the last entry that has one.
     pub(super) gaps: Vec<(Option<u64>, Range<u64>)>,
     pub(super) last_exchange: Option<u64>,
+    /// Whether the epoch whose keys have certified it has ended.
+    pub(super) has_ended: bool,
 }
 
 pub(super) struct PartSearch<'a> {
     search: &'a Search<'a>,
+    prefilter: Prefilter,
     check: ExchangeCheck<'a>,
     found: Found,
 }
 
 impl<'a> PartSearch<'a> {
     pub(super) fn new(search: &'a Search<'a>, entries: Range<u64>) -> Self {
-        let found = Found { entries, matches: Vec::new(), gaps: Vec::new(), last_exchange: None };
-        Self { search, check: ExchangeCheck::new(search.policies), found }
+        let found = Found {
+            entries,
+            matches: Vec::new(),
+            gaps: Vec::new(),
+            last_exchange: None,
+            has_ended: false,
+        };
+        let prefilter =
+            if search.checks_all { Prefilter::default() } else { search.filter.prefilter() };
+        Self { search, prefilter, check: ExchangeCheck::new(search.policies), found }
     }
 
     fn add(&mut self, index: u64, item: LogItem) -> Result<(), Finding> {
@@ -57,7 +68,9 @@ impl<'a> PartSearch<'a> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Found, Finding> {
+    fn finish(mut self, head: &Head) -> Result<Found, Finding> {
+        let policies = self.search.policies;
+        self.found.has_ended = policies.certifying(head.size) != policies.newest();
         self.check.finish().and(Ok(self.found))
     }
 
@@ -67,13 +80,11 @@ impl<'a> PartSearch<'a> {
         log: &LogReader<D>,
         head: &Head,
     ) -> Result<Result<Found, Finding>, LogError> {
-        let Search { filter, checks_all, .. } = *self.search;
         let entries = self.found.entries.clone();
-        let prefilter = if checks_all { Prefilter::default() } else { filter.prefilter() };
         let mut items = log.items(Index(entries.start))?;
         let mut leaves = Vec::new();
         for index in entries.clone() {
-            if prefilter.skips(&mut items)? {
+            if items.skip_unless(|bytes| self.prefilter.may_match(bytes))? {
                 self.found.last_exchange = Some(index);
             } else {
                 let missing = || Finding::at(index, "audit-truncated", "it is missing");
@@ -84,13 +95,13 @@ impl<'a> PartSearch<'a> {
             }
             leaves.push(items.leaf());
         }
-        let needs_proof = checks_all || !self.found.matches.is_empty();
+        let needs_proof = self.search.checks_all || !self.found.matches.is_empty();
         if needs_proof && !are_certified(log, entries.start, &leaves, head)? {
             let reason =
                 format!("the entries up to {} are not the certified ones", entries.end - 1);
             return Ok(Err(Finding::at(entries.start, "audit-head", reason)));
         }
-        Ok(self.finish())
+        Ok(self.finish(head))
     }
 
     /// A file's entries are certified only once all of them were read.
@@ -99,13 +110,22 @@ impl<'a> PartSearch<'a> {
         // Files of several replicas may overlap, and then the earlier one counts.
         let part = files.parts[files.parts.partition_point(|part| part.end <= entries.start)];
         let file = files.open(part, self.search.policies).map_err(to_audit_error)?;
-        for (index, item) in (part.first..).zip(file.items()) {
-            let item = item.map_err(|error| to_audit_error(files.failure(&error)))?;
-            if entries.contains(&index) {
+        let unreadable = |error| to_audit_error(files.failure(&error));
+        let mut items = file.items();
+        for index in part.first.. {
+            let is_in_range = entries.contains(&index);
+            let is_wanted = |bytes: &[u8]| is_in_range && self.prefilter.may_match(bytes);
+            if items.skip_unless(is_wanted).map_err(unreadable)? {
+                self.found.last_exchange =
+                    self.found.last_exchange.max(is_in_range.then_some(index));
+                continue;
+            }
+            let Some(item) = items.next().transpose().map_err(unreadable)? else { break };
+            if is_in_range {
                 self.add(index, item)?;
             }
         }
-        Ok(self.finish()?)
+        Ok(self.finish(&file.certificate().head)?)
     }
 }
 

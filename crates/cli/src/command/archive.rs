@@ -7,7 +7,7 @@ use quorate_ledger::{
     FileDisk, Log, LogError, LogReader,
     archive::{self, ArchiveError, ArchiveReader},
 };
-use quorate_node::{backup::versions_in, record::Organisations};
+use quorate_node::record::Organisations;
 use serde::Serialize;
 use std::{
     path::{Path, PathBuf},
@@ -64,7 +64,8 @@ impl Archive {
             let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
             quorate_ledger::policies::update(&disk, config.policies())
                 .map_err(|error| to_failure(error.into()))?;
-            match archive::write(&log, end, log.size(), &disk, WRITER).map_err(to_failure)? {
+            let size_max = archive::size_max(config.policies(), end, log.size());
+            match archive::write(&log, end, size_max, &disk, WRITER).map_err(to_failure)? {
                 Some(part) => {
                     end = part.end;
                     files.push(part.to_string());
@@ -72,8 +73,8 @@ impl Archive {
                 None => break,
             }
         }
-        let names = Organisations::of(&versions_in(&config.data()));
-        names.add_to_archive(&self.out).map_err(|error| Failure::file(&self.out, &error))?;
+        let names = Organisations::in_folder(&config.data());
+        names.add_to(&self.out).map_err(|error| Failure::file(&self.out, &error))?;
         let text = match files.len() {
             0 => format!("archived: nothing new is certified from entry {first} on"),
             count => format!("archived: entries {first} to {}, files: {count}", end - 1),

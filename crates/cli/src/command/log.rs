@@ -71,7 +71,8 @@ pub(crate) struct Log {
     /// List only what the members have done, such as votes and deployments
     #[arg(long)]
     events: bool,
-    /// Also list ticks, probes, and the entries whose requests are no longer here
+    /// Also list ticks, probes, polls of the outbox, and the entries whose requests are no longer
+    /// here
     #[arg(long, conflicts_with = "events")]
     all: bool,
     /// Also check the entries that do not match, so that no match can be hidden

@@ -13,7 +13,7 @@ use quorate_audit::{
 };
 use quorate_config::{Config, SequencerConfig};
 use quorate_ledger::{DiskKey, Owner};
-use quorate_node::{ReplaySettings, backup, sequencer_backup};
+use quorate_node::{ReplaySettings, backup, record::Organisations, sequencer_backup};
 use quorate_types::ReplicaId;
 use std::path::PathBuf;
 
@@ -154,6 +154,10 @@ impl Restore {
         let copied = backup::restore(config, &from, states.store.versions(), state.as_ref())
             .map_err(failed)?;
         ReplaySettings::restore(&self.backup, config);
+        let data = config.data();
+        Organisations::in_folder(&self.backup)
+            .add_to(&data)
+            .map_err(|it| Failure::file(&data, &it))?;
         Ok(copied)
     }
 

@@ -31,7 +31,9 @@ use quorate_config::{Config, SequencerConfig};
 use quorate_node::{
     ReplaySettings,
     backup::{states_in, versions_in},
-    changed_settings, sequencer_backup,
+    changed_settings,
+    record::Organisations,
+    sequencer_backup,
 };
 use serde::Serialize;
 use std::{
@@ -166,6 +168,9 @@ impl Snapshot {
         }
         states.warn_of_gaps(&listener(console));
         ReplaySettings::back_up(config, dir);
+        Organisations::in_folder(&config.data())
+            .add_to(dir)
+            .map_err(|it| Failure::file(dir, &it))?;
         note_hold(&config.data(), &states_in(&config.data()), dir)?;
         warn_of_outside_paths(dir, console);
         files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;

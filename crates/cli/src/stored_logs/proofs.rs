@@ -51,6 +51,8 @@ fn a_proof_from_an_ended_epoch_says_so_and_a_files_chain_only_extends_the_truste
             .unwrap();
         let proven = home.run("verify --policy ~/first.txt ~/proof.html").unwrap();
         assert_eq!(proven["ended"], has_ended);
+        let searched = home.run(&format!("log --verify --policy ~/chain.txt ~/{source}")).unwrap();
+        assert_eq!(searched["ended"], has_ended);
     }
     let other = Unpacked::new("stored/audited-0.6.0.tar.xz");
     let line = format!("verify --policy {} ~/proof.html", other.path("kv/policy.txt").display());

@@ -73,7 +73,8 @@ fn each_condition_selects_the_same_rows_however_the_log_is_read() {
         bodies.into_iter().flatten().any(|body| String::from_utf8_lossy(&body).contains(&word))
     };
     let time_of = |row: &Value| row["time"].as_str().unwrap().to_owned();
-    let cases: [(String, &dyn Fn(&Value) -> bool); 8] = [
+    type Condition<'a> = &'a dyn Fn(&Value) -> bool;
+    let cases: [(String, Condition<'_>); 8] = [
         (format!("--since {time}"), &|row| *time_of(row) >= *time),
         (format!("--until {time}"), &|row| *time_of(row) <= *time),
         (format!("--path {path}"), &|row| row["path"] == path),
@@ -133,7 +134,7 @@ fn an_entry_that_no_quorum_has_certified_is_never_printed() {
     parsed.time.0 += 1;
     *entry = parsed.text();
     // The log's writer refuses certificates for other entries, so they are copied as files.
-    let certified = ["log-certificates", "log-certificate-index"];
+    let certified = ["log-certificates", "log-certificates-index"];
     let path = |name| home.path(DATA).join("log").join(name);
     let saved = certified.map(|name| fs::read(path(name)).unwrap());
     home.write(&StoredLog { certificates: Vec::new(), ..log }, DATA).unwrap();

@@ -474,8 +474,9 @@ impl<D: Disk> LogItems<'_, D> {
         ) else {
             return Ok(false);
         };
-        let is_skipped = |payload: &[u8]| bodies::is_whole(payload) && !is_wanted(payload);
-        if !frame_payload(frame, index, &entry[2..]).is_some_and(is_skipped) {
+        if is_wanted(frame)
+            || !frame_payload(frame, index, &entry[2..]).is_some_and(bodies::is_whole)
+        {
             return Ok(false);
         }
         self.leaf = Digest(*leaf);

@@ -65,7 +65,7 @@ impl Node {
     fn answer(&self, LogQuery { page, parameters, .. }: &LogQuery) -> Result<Bytes, Refusal> {
         let (log, policies) = (self.published.reader(), self.config.policies());
         let versions = versions_in(&self.config.data());
-        let organisations = Organisations::of(&versions);
+        let organisations = Organisations::in_folder(&self.config.data());
         let reveals = parameters.contains_key("reveal");
         let maker = RowMaker::new(policies, &organisations, Some(&versions), reveals);
         let inclusion = |index| {
@@ -132,7 +132,7 @@ impl Search<'_> {
     /// Returns the newest rows before an entry, and from where the next search may go on.
     fn before(&self, end: u64) -> Result<Value, Refusal> {
         let began = Instant::now();
-        let wanted = self.filter.in_time_of(self.log, end).map_err(unreadable)?;
+        let wanted = self.filter.in_time_of(self.log, 0..end).map_err(unreadable)?;
         let mut rows = Vec::new();
         let mut missing = 0;
         let mut reached = wanted.end;
@@ -167,7 +167,7 @@ impl Search<'_> {
         let mut rows = Vec::new();
         let mut gaps = Vec::new();
         for index in entries {
-            if prefilter.skips(&mut items)? {
+            if items.skip_unless(|bytes| prefilter.may_match(bytes))? {
                 continue;
             }
             let Some(item) = items.next().transpose()? else { break };

@@ -18,7 +18,10 @@ mod deadline;
 mod round;
 pub(super) mod tail;
 
-use crate::api::backend::{Node, blocking};
+use crate::{
+    api::backend::{Node, blocking},
+    record::Organisations,
+};
 use budget::{Budget, DumpPause};
 use deadline::{Deadline, Prospect};
 use quorate_host::{
@@ -103,6 +106,7 @@ impl Voter<'_> {
         let mut round = match self.round.take() {
             Some(round) if round.start == start => round,
             previous => {
+                self.keep_names().await;
                 let mut round = self.begin_round().await;
                 if let Some(previous) = &previous {
                     round.follow(previous);
@@ -147,6 +151,17 @@ impl Voter<'_> {
             }
         }
         self.round = Some(round);
+    }
+
+    /// Notes the names of the signers' keys after each switch, long before their version is
+    /// removed.
+    async fn keep_names(&self) {
+        let data = self.node.config.data();
+        if let Ok(Err(error)) =
+            blocking(move || Organisations::in_folder(&data).add_to(&data)).await
+        {
+            warn!(%error, code = "program-files", "the log may lose the names of its signers");
+        }
     }
 
     fn is_in_step(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Puts the members' own requests into words. The log also holds those that were refused.
 
+use super::masking::masked_command;
 use quorate_config::MembershipConfig;
 use quorate_host::{CheckpointKind, CheckpointVote, program::versions::ProgramVersions};
 use quorate_proof::{ChainRules, Entry, EntryKind, PolicyChain, SignatureCheck as _, Strict};
@@ -16,6 +17,8 @@ pub(super) struct Events<'a> {
     pub(super) policies: &'a PolicyChain,
     pub(super) rules: ChainRules,
     pub(super) versions: Option<&'a ProgramVersions>,
+    /// Whether credentials are shown.
+    pub(super) reveals: bool,
 }
 
 impl Events<'_> {
@@ -72,7 +75,8 @@ impl Events<'_> {
         let command = self.versions.and_then(|versions| versions.rules_of(&version)?.once);
         let subject = match command {
             _ if version == deploy::withdrawal(replica) => "no version".to_owned(),
-            Some(command) => format!("the command {:?}", command.words.join(" ")),
+            Some(command) if self.reveals => format!("the command {:?}", command.words.join(" ")),
+            Some(command) => format!("the command {:?}", masked_command(&command.words)),
             None => format!("version {:.16}", version.to_string()),
         };
         let outcome = match deploy::decided(self.rules, exchange) {

@@ -1,7 +1,7 @@
 //! Says which entries a search wants. All of its conditions must hold.
 
 use super::row::{OWN_PATHS, Row, RowKind, RowMaker};
-use quorate_ledger::{Disk, LogError, LogItems, LogReader, first_match};
+use quorate_ledger::{Disk, LogError, LogReader, first_match};
 use quorate_proof::Entry;
 use quorate_types::{Exchange, Index, UnixMillis};
 use regex::bytes::{Regex, RegexBuilder};
@@ -95,32 +95,32 @@ pub struct Filter {
 pub struct Prefilter(Vec<Needle>);
 
 impl Prefilter {
-    /// Passes over the next item if it cannot be wanted, which is quicker than to decode it.
-    pub fn skips(&self, items: &mut LogItems<'_, impl Disk>) -> Result<bool, LogError> {
-        let has_all = |bytes: &[u8]| self.0.iter().all(|needle| needle.0.is_match(bytes));
-        Ok(!self.0.is_empty() && items.skip_unless(has_all)?)
+    /// Whether these stored bytes may be of a wanted exchange. This is quicker than to decode them.
+    #[must_use]
+    pub fn may_match(&self, bytes: &[u8]) -> bool {
+        self.0.iter().all(|needle| needle.0.is_match(bytes))
     }
 }
 
 impl Filter {
-    /// Returns which of so many ascending times are wanted.
+    /// Returns which of these positions have a wanted time. Their times ascend.
     pub fn in_time<E>(
         &self,
-        count: u64,
+        Range { start, end }: Range<u64>,
         time_of: impl Fn(u64) -> Result<UnixMillis, E>,
     ) -> Result<Range<u64>, E> {
-        let first_since = |time| first_match(0, count, |position| Ok(time_of(position)? >= time));
+        let first_since = |time| first_match(start, end, |position| Ok(time_of(position)? >= time));
         let after = self.until.map(|until| UnixMillis(until.0.saturating_add(1)));
-        Ok(self.since.map_or(Ok(0), first_since)?..after.map_or(Ok(count), first_since)?)
+        Ok(self.since.map_or(Ok(start), first_since)?..after.map_or(Ok(end), first_since)?)
     }
 
-    /// Returns which of a log's first entries have a wanted time.
+    /// Returns which of these entries have a wanted time.
     pub fn in_time_of(
         &self,
         log: &LogReader<impl Disk>,
-        size: u64,
+        entries: Range<u64>,
     ) -> Result<Range<u64>, LogError> {
-        self.in_time(size, |index| {
+        self.in_time(entries, |index| {
             let entry = log.entry(Index(index))?.and_then(|text| Entry::parse(&text).ok());
             Ok(entry.map_or(UnixMillis(0), |entry| entry.time))
         })

@@ -73,7 +73,11 @@ impl Inclusion {
         file.organisation =
             organisations.signer_of(&exchange.request).and_then(|it| it.organisation);
         let proven = file.verify(&PolicyTree::from(policies.clone()), &Strict);
-        let proven = proven.map_err(|it| Refusal::new(500, it.code(), it.to_string()))?;
+        let proven = proven.map_err(|error| match error.code() {
+            "origin-differs" => codes::NOT_FOUND
+                .refusal("a group proves only its tenants' requests, and no member's own"),
+            code => Refusal::new(500, code, error.to_string()),
+        })?;
         let credentials = Vec::from_iter(credentials_in(&proven.exchange));
         if !reveals && !credentials.is_empty() {
             let names = credentials.join(", ");

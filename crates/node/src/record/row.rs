@@ -78,7 +78,6 @@ pub struct RowMaker<'a> {
     events: Events<'a>,
     /// `None` if the chain's entries do not bind their signers.
     organisations: Option<&'a Organisations>,
-    reveals: bool,
 }
 
 impl<'a> RowMaker<'a> {
@@ -94,7 +93,7 @@ impl<'a> RowMaker<'a> {
         let rules = ChainRules::of_policy(text).unwrap_or(ChainRules::NEWEST);
         let names_signers = RequestRules::of_policy(text) != RequestRules::None;
         let organisations = names_signers.then_some(organisations);
-        Self { events: Events { policies, rules, versions }, organisations, reveals }
+        Self { events: Events { policies, rules, versions, reveals }, organisations }
     }
 
     /// Whether this chain's entries prove who has signed a request.
@@ -134,7 +133,7 @@ impl<'a> RowMaker<'a> {
     fn of_client(&self, Exchange { request, response }: &Exchange) -> RowKind {
         let query = match &*request.query {
             "?" => String::new(),
-            query if self.reveals => query.to_owned(),
+            query if self.events.reveals => query.to_owned(),
             query => masked_query(query),
         };
         let mark = match response.field(FIRST_ANSWER) {
@@ -153,7 +152,8 @@ fn routine(request: &Request) -> Option<&'static str> {
         _ if is_tick(request) => Some("a tick for the program's timers"),
         _ if is_start_probe(request) => Some("a probe of the service"),
         _ if Note::is_in(request) => Some("a member's note on mail"),
-        _ => OutboxRequest::parse(request).map(|_request| "a member's request to the outbox"),
+        _ => matches!(OutboxRequest::parse(request)?, OutboxRequest::Poll(None))
+            .then_some("a poll of the outbox"),
     }
 }
 

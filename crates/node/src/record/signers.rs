@@ -1,7 +1,8 @@
 //! Names the organisation and the person behind a signed request.
 //!
-//! Only a version's rules name a key's organisation, so no proof covers that name. An archive has
-//! no version, and keeps the names in `organisations.json`: each key with a list of its names.
+//! Only a version's rules name a key's organisation, so no proof covers that name. Unused versions
+//! are removed, and an archive has none. So a data folder, a backup and an archive each keep the
+//! names in `organisations.json`: each key with a list of its names.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_host::program::versions::ProgramVersions;
@@ -39,10 +40,11 @@ pub struct Signer {
 }
 
 impl Organisations {
-    /// Returns the names in the stored versions.
+    /// Returns the names in a data folder, a backup or an archive, and in its versions.
     #[must_use]
-    pub fn of(versions: &ProgramVersions) -> Self {
-        let mut all = Self::default();
+    pub fn in_folder(folder: &Path) -> Self {
+        let mut all = Self::in_file(folder);
+        let versions = ProgramVersions::beside(&folder.join("program"));
         let rules = versions.all().into_iter().filter_map(|it| versions.rules_of(&it)?.users);
         for (name, organisation) in rules.flat_map(|users| users.organisations) {
             for key in organisation.keys {
@@ -52,20 +54,19 @@ impl Organisations {
         all
     }
 
-    /// Returns the names in an archive's folder. A damaged file has none.
-    #[must_use]
-    pub fn in_archive(folder: &Path) -> Self {
-        let bytes =
-            File::open(folder.join(FILE)).and_then(|it| files::read_limited(it, FILE_BYTES_MAX));
+    /// A damaged file has no names.
+    fn in_file(folder: &Path) -> Self {
+        let file = File::open(folder.join(FILE));
+        let bytes = file.and_then(|file| files::read_limited(file, FILE_BYTES_MAX));
         bytes.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
-    /// Adds these names to those in an archive's folder.
+    /// Adds these names to those in a folder's file.
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn add_to_archive(self, folder: &Path) -> io::Result<()> {
-        let stored = Self::in_archive(folder);
+    pub fn add_to(self, folder: &Path) -> io::Result<()> {
+        let stored = Self::in_file(folder);
         let mut all = stored.clone();
         for (key, names) in self.0 {
             all.0.entry(key).or_default().extend(names);
@@ -112,7 +113,7 @@ mod tests {
         let key = STANDARD.encode([7; 32]);
         let name = |name: &str| {
             let names = Organisations([(key.clone(), [name.to_owned()].into())].into());
-            names.add_to_archive(folder.path()).unwrap();
+            names.add_to(folder.path()).unwrap();
         };
         let signer = |covered: &str| {
             let mut request = quorate_replica::reads::probe(Salt([0; 16]));
@@ -124,7 +125,7 @@ mod tests {
             let signature = Signature([0; 64]);
             request.signature =
                 Some(ClientSignature { key: PublicKey([7; 32]), params, signature });
-            Organisations::in_archive(folder.path()).signer_of(&request).unwrap().to_string()
+            Organisations::in_folder(folder.path()).signer_of(&request).unwrap().to_string()
         };
         name("acme");
         assert_eq!(signer(" \"signed-user\""), "acme.ana (key BwcHBwcH)");

@@ -292,9 +292,10 @@ impl Pruner {
             return Ok((archived, false));
         }
         quorate_ledger::policies::update(&disk, &policies)?;
-        let names = Organisations::of(&super::backup::versions_in(&self.data));
-        names.add_to_archive(folder).map_err(|it| DiskError::from_io("write", "the names", it))?;
-        let written = archive::write(&self.reader, archived, wanted, &disk, &self.writer)?;
+        let names = Organisations::in_folder(&self.data);
+        names.add_to(folder).map_err(|it| DiskError::from_io("write", "the names", it))?;
+        let size_max = archive::size_max(&policies, archived, wanted);
+        let written = archive::write(&self.reader, archived, size_max, &disk, &self.writer)?;
         Ok((written.map_or(archived, |part| part.end), written.is_some()))
     }
 }

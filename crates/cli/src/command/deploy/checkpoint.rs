@@ -9,12 +9,12 @@ use std::time::Instant;
 use tokio::time::sleep;
 
 /// Waits until the reached replicas serve from the checkpoint. It waits for other organisations
-/// only if it `is_patient`.
+/// only with `waits_for_votes`.
 pub(super) async fn wait(
     proposal: &Proposal<'_>,
     reached: &[Endpoint],
     request: &NewVersion,
-    is_patient: bool,
+    waits_for_votes: bool,
     console: &Console,
 ) -> Result<Progress, Failure> {
     let request = NewVersion { accept: false, ..request.clone() };
@@ -25,9 +25,9 @@ pub(super) async fn wait(
             let staged = proposal.send(endpoint, &request).await?;
             let votes = staged.checkpoint.unwrap_or_default();
             let status = status::fetch(&Authorities::of_system(), endpoint).await?;
-            if !staged.is_running && (is_patient || reached.len() == 1) {
+            if !staged.is_running && (waits_for_votes || reached.len() == 1) {
                 let missing = missing_voters(&votes, status.replicas);
-                if !is_patient {
+                if !waits_for_votes {
                     say(console, &format!("no vote has come from {missing}"));
                     return Ok(Progress::AwaitingQuorum(votes));
                 }

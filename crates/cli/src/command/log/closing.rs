@@ -6,7 +6,7 @@ use quorate_proof::digest_value;
 use serde_json::{Value, json};
 use std::ops::Range;
 
-/// So many ranges are named in the text.
+/// So many ranges are named in the text, unless the search checks all.
 const RANGES_MAX: usize = 10;
 
 fn words(range: &Range<u64>) -> String {
@@ -20,8 +20,9 @@ fn words(range: &Range<u64>) -> String {
 fn notes(search: &Search<'_>, covered: &Covered, reveals: bool) -> Vec<String> {
     let mut notes = Vec::new();
     if !covered.missing.is_empty() {
-        let named = Vec::from_iter(covered.missing.iter().take(RANGES_MAX).map(words)).join(", ");
-        let more = if covered.missing.len() > RANGES_MAX { " and more" } else { "" };
+        let count = if search.checks_all { usize::MAX } else { RANGES_MAX };
+        let named = Vec::from_iter(covered.missing.iter().take(count).map(words)).join(", ");
+        let more = if covered.missing.len() > count { " and more" } else { "" };
         notes.push(format!(
             "the requests of {named}{more} were pruned, erased or never fetched, so they were not \
              searched; an archive may have them"
@@ -29,6 +30,15 @@ fn notes(search: &Search<'_>, covered: &Covered, reveals: bool) -> Vec<String> {
     }
     if covered.stored.start > 0 {
         notes.push(format!("this archive lacks {}", words(&(0..covered.stored.start))));
+    }
+    if let Some(end) = covered.ended_before {
+        notes.push(format!(
+            "before entry {end}, only the keys of an ended epoch were checked; `quorate verify \
+             --archive` checks that newer ones vouch for an archive"
+        ));
+    }
+    if search.filter.signer.is_some() || search.filter.user.is_some() {
+        notes.push("a key without exactly one name here matches no organisation's name".to_owned());
     }
     if !search.checks_all {
         notes.push("of the other entries only checksums were checked; --verify checks all".into());
@@ -59,6 +69,7 @@ pub(super) fn json(search: &Search<'_>, covered: &Covered, reveals: bool) -> Val
         "matches": matches,
         "searched": range(searched),
         "missing": Vec::from_iter(missing.iter().map(range)),
+        "ended": covered.ended_before.is_some(),
         "head": { "size": certified.head.size, "signers": certified.names },
         "policy": digest_value(&search.policies.newest().digest()),
         "notes": notes(search, covered, reveals),

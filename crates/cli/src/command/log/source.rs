@@ -76,7 +76,7 @@ impl SourceArguments {
         let folder = folder.map_err(AuditError::failure)?;
         folder.add_policies(&mut policies)?;
         let versions = versions_in(folder.path());
-        let organisations = Organisations::of(&versions);
+        let organisations = Organisations::in_folder(folder.path());
         let known = Known { policies, organisations, versions: Some(versions) };
         Ok((Source::Folder(Box::new(folder)), known))
     }

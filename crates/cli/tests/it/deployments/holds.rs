@@ -1,7 +1,12 @@
 //! Each hold says what would be lost, and its way out works.
 
 use super::{Fixture, checkpoints::hold_in};
-use crate::running::{Dev, free_ports, gateway, wait_for, wait_longer_for};
+use crate::{
+    running::{Dev, free_ports, gateway, wait_for, wait_longer_for},
+    spawned::{Spawned, quorate_of},
+};
+use rustix::process::Signal;
+use serde_json::json;
 use std::{fs, net::TcpListener, time::Instant};
 
 /// Keeps only `/orders` in a file. `/enter` locks after one wrong code, and only `/report` shows
@@ -65,6 +70,30 @@ impl Fixture {
         let log = |replica| fs::read_to_string(self.data(replica).with_file_name("replica.log"));
         (0..4).any(|replica| log(replica).unwrap().contains(text))
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_vote_counts_after_its_operator_has_stopped_waiting_and_the_status_shows_it_long() {
+    let program = OFFICE.replace("START", "time.sleep(1)");
+    let started = Fixture::shop_from(&program, &["--checkpoint-entries", "1000"]);
+    let Some((fixture, _dev)) = started else { return };
+    fixture.post("/orders", "assam");
+    let again = |replica| format!("deploy --again --wait --config cluster/r{replica}/quorate.toml");
+    let mut command = quorate_of(&fixture.user);
+    let mut first = Spawned::new(command.args(again(0).split(' ')), fixture.user.path("first.log"));
+    let status = |replica| fixture.status(replica).unwrap_or_default();
+    wait_for("a rehearsal", || status(0)["rehearsal"]["of"] == "a checkpoint");
+    wait_for("the vote", || status(1)["checkpoint_votes"]["accepted"] == json!([0]));
+    wait_for("a note", || first.log().contains("waiting for the votes of r1, r2, r3"));
+    first.signal(Signal::INT);
+    assert!(!first.wait().success() && status(0)["rehearsal"].is_null());
+    assert_eq!(status(1)["reports"][0]["outcome"], "agrees");
+
+    let second = fixture.user.line(&again(1)).exits(0);
+    assert!(second.stderr.contains("no further vote is needed"), "{second:?}");
+    assert!(fixture.checkpoint(1) > 0 && fixture.get("/orders").contains("assam"));
+    wait_for("no open vote", || status(1)["checkpoint_votes"].is_null());
 }
 
 #[test]

@@ -262,6 +262,11 @@ fn cookies_outlast_switches_and_new_keys_and_a_signed_write_runs_once_long() {
     let status = fixture.user.run(&["status", &url]).exits(0).stdout;
     assert_eq!(status.matches("users: acme signs with").count(), 1, "{status}");
 
+    // The names outlast the versions that had them.
+    fixture.user.shell("mkdir bare && cp -r cluster/r1/data/log cluster/r1/data/*.json bare");
+    let rows = fixture.user.line("log --policy cluster/policy.txt --user acme.ana --grep old bare");
+    assert!(rows.exits(0).stdout.contains("acme.ana"));
+
     fs::rename(fixture.data(3), fixture.user.path("lost")).unwrap();
     fixture.kill(3);
     next.write(&browsers[0], "with a new member");
