@@ -87,7 +87,7 @@ def main() -> None:
         moment = cluster.run(f"{LOG} --last 1")["time"]
         fill(cluster, options.entries, options.body)
         cluster.run("backup --config cluster/r0/quorate.toml --no-audit large")
-        cluster.run("archive --config cluster/r0/quorate.toml archive")
+        cluster.run("archive --config cluster/r0/quorate.toml --out archive")
         page_seconds = search_on_page(cluster)
         cluster.stop()
         files = "cluster/r0/data/log/log-entries cluster/r0/data/log/log-exchanges"

@@ -368,7 +368,8 @@ function entryFacts(/** @type {Fields} */ fields) {
 }
 
 /** Checks that a tlog-proof shows an entry to be in the policy's log, under a quorum's head.
- * @type {(policy: Policy, entry: Entry, text: string, needsLog?: boolean) => Promise<Checkpoint>} */
+ * @type {(policy: Policy, entry: Entry, text: string, needsLog?: boolean) =>
+ *   Promise<Checkpoint>} */
 async function checkEntry(policy, { index, epoch, time, state, digest }, text, needsLog = true) {
   const proof = parseProof(text);
   if (proof.index !== index) {

@@ -112,7 +112,7 @@ impl Console {
     pub(crate) fn bytes(&self, bytes: &[u8]) {
         #[cfg(test)]
         tests::WRITTEN.with_borrow_mut(|written| written.extend_from_slice(bytes));
-        if self.is_closed() {
+        if self.is_closed() || cfg!(test) {
             return;
         }
         self.activity().on_output(Instant::now());
@@ -195,7 +195,7 @@ pub(crate) mod tests {
     use std::cell::RefCell;
 
     thread_local! {
-        /// A copy of what this thread wrote to standard output.
+        /// What this thread wrote to standard output.
         pub(super) static WRITTEN: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
 

@@ -9,7 +9,9 @@ const SHOWN_BYTES_MAX = 200_000;
 /** These only serve the proof. */
 const PLUMBING = ["quorate-covers", "bound-request-fields"];
 
-/** @type {(name: string, children: Node | string | (Node | string)[], kind?: string) => HTMLElement} */
+/** @typedef {Node | string} Child */
+
+/** @type {(name: string, children: Child | Child[], kind?: string) => HTMLElement} */
 export function element(name, children, kind = "") {
   const node = document.createElement(name);
   node.className = kind;

@@ -1,7 +1,7 @@
 // @ts-check
 // Verifies the block of a proof file. docs/reference/proof.md explains every step.
 
-import { parsePolicy, parseRequest, parseResponse, steps } from "./verify.mjs";
+import { NotVerified, parsePolicy, parseRequest, parseResponse, steps } from "./verify.mjs";
 
 /** @typedef {[string, string][]} HeaderList */
 /** @typedef {ReturnType<typeof parseRequest>} Sent */
@@ -16,12 +16,16 @@ const PROOF_BLOCK = new RegExp(String.raw`^\s*quorate-proof-file/1\s+policies\s+
  * @param {string} block
  */
 export async function verifyProofFile(block) {
-  const malformed = () => steps.fail("proof-file-malformed", "the file is damaged");
+  const malformed = () => {
+    throw new NotVerified("proof-file-malformed", "the file is damaged");
+  };
   const [, ...values] = PROOF_BLOCK.exec(block) ?? malformed();
-  const [chain, request, response] = values.slice(0, 3).map((it) => steps.unbase64(it) ?? malformed());
+  const [chain, request, response] =
+    values.slice(0, 3).map((it) => steps.unbase64(it) ?? malformed());
   const sent = parseRequest(request);
   const received = parseResponse(response, sent.method);
-  const { verdict, policy } = await steps.verifyUnder(await parsePolicy(chain), sent, received, false);
+  const policies = await parsePolicy(chain);
+  const { verdict, policy } = await steps.verifyUnder(policies, sent, received, false);
   const coverage = steps.coverageOf(received);
   /** @type {HeaderList} */
   const proven = [
@@ -53,8 +57,9 @@ const headersNamed = (fields, names) => names.flatMap((name) =>
 async function signedComponents(sent, authority) {
   const value = steps.single(sent.fields, "signature");
   if (value === undefined) return [];
-  const invalid = () =>
-    steps.fail("signature-wrong", "the signature of the request's signer is invalid");
+  const invalid = () => {
+    throw new NotVerified("signature-wrong", "the signature of the request's signer is invalid");
+  };
   const input = steps.required(sent.fields, "signature-input");
   const [, params, list] = /^quorate=(\(("[^"]+"(?: "[^"]+")*)\).*)$/.exec(input) ?? invalid();
   const names = list.slice(1, -1).split('" "');

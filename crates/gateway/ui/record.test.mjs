@@ -56,15 +56,17 @@ function changed(page, part, pattern, replacement) {
 
 const other = (character) => (character === "1" ? "2" : "1");
 const CHANGES = [
-  ["not-in-log", "request", /C1/, "C2"],
+  ["not-in-log", "request", /ref=C1/, "ref=C2"],
   ["field-unbound", "request", /user: ana/, "user: bob"],
   ["signature-wrong", "request", /(?<=signature: quorate=:.{60})./, other],
   ["not-in-log", "response", /(?<=quorate-time: \d+)\d(?=\r)/, other],
-  ["signature-wrong", "response", /(?<=quorate-proof: .*).(?=.{19}\r)/, other],
+  ["signature-wrong", "response", /(?<=quorate-proof: :)[^:]*/,
+    (proof) => btoa(atob(proof).replace(/.(?=.{19}\n$)/, other))],
 ];
 
 function ask(target, headers = {}) {
-  return new Promise((done) => get(`${operations}${target}`, { headers }, (it) => done(it.resume())));
+  const url = `${operations}${target}`;
+  return new Promise((done) => get(url, { headers }, (response) => done(response.resume())));
 }
 
 async function keep(page, name) {
@@ -81,7 +83,7 @@ describe("a cluster's record", { skip: !QUORATE && "$QUORATE does not name the b
     await once(createInterface({ input: dev.stdout }), "line");
     await quorate("keygen", "acme.key");
     const asAna = ["--sign", "acme.key", "-H", "Signed-User: ana"];
-    handover = await put("handover?<b>x</b>", ...asAna, "-d", `ref=C1&note=${MARKUP}\u202e`);
+    handover = await put("handover?&lt;b&gt;", ...asAna, "-d", `ref=C1&note=${MARKUP}\u202e`);
     login = await put("login", "-H", "Signed-User: eve", "-d", "name=eve&password=hunter2");
     const url = new URL((await quorate("ui", ...CONFIG)).url);
     [operations, token] = [url.origin, url.hash.replace("#token=", "")];
@@ -107,13 +109,15 @@ describe("a cluster's record", { skip: !QUORATE && "$QUORATE does not name the b
     }
     const unsigned = changed(page, "request", /signature: .*\r\n/, "");
     assert.deepEqual(await verify(unsigned), ["nobody", "nobody"]);
-    const claimed = changed(await prove(login, "--reveal"), "request", /\r\n/, "$&signed-user: eve$&");
+    const anonymous = await prove(login, "--reveal");
+    const claimed = changed(anonymous, "request", /\r\n/, "$&signed-user: eve$&");
     assert.deepEqual(await verify(claimed), ["nobody", "nobody"]);
   });
 
   test("a proof verifies itself from the disk, and shows only text", inBrowser, async (t) => {
     writeFileSync(path("binary"), Uint8Array.of(0xff, 0, 0xfe));
-    const pages = [await prove(await put("scan", "--data-binary", "@binary")), await prove(handover)];
+    const scan = await put("scan", "--data-binary", "@binary");
+    const pages = [await prove(scan), await prove(handover)];
     const page = await openPage(browser, `file://${path("proof.html")}`, { height: 900 });
     t.after(page.close);
     const show = async (text) => {
@@ -124,10 +128,11 @@ describe("a cluster's record", { skip: !QUORATE && "$QUORATE does not name the b
     };
     assert.match(await show(pages[0]), /Verified: [^]*not text. Save the body \(3 bytes\)/);
     const shown = await show(pages[1].replaceAll("\n", "\r\n"));
-    assert.match(shown, /Verified: 3 of 4 [^]*Person\s+ana\s[^]*PUT \/kv\/handover\?<b>x<\/b>/);
+    assert.match(shown, /Verified: 3 of 4 [^]*Person\s+ana\s[^]*PUT \/kv\/handover\?&lt;b&gt;/);
     assert.ok(shown.includes(`note=${MARKUP}\\u{202e}`), shown);
     assert.equal(await page.run("document.querySelectorAll('img, b').length"), 0);
-    assert.equal(await page.run(`fetch("${gateway}", { mode: "no-cors" }).catch(() => "no")`), "no");
+    const call = `fetch("${gateway}", { mode: "no-cors" }).catch(() => "refused")`;
+    assert.equal(await page.run(call), "refused");
     await keep(page, "proof.png");
     for (const [code, ...change] of CHANGES) {
       const refused = await show(changed(pages[1], ...change));
@@ -171,7 +176,7 @@ describe("a cluster's record", { skip: !QUORATE && "$QUORATE does not name the b
     assert.match(await page.until(textOf("chosen")), /password=hunter2/);
 
     assert.match(await search({ user: "ana", grep: "c1", "ignore-case": "on" }), /^1 found/);
-    assert.match(await page.run(textOf("rows")), /\.ana\s+PUT \/kv\/handover\?<b>x<\/b>/);
+    assert.match(await page.run(textOf("rows")), /\.ana\s+PUT \/kv\/handover\?&lt;b&gt;/);
     await click("Show");
     assert.ok((await page.until(textOf("chosen"))).includes(MARKUP));
     assert.equal(await page.run("document.querySelectorAll('main img, main b').length"), 0);
@@ -199,7 +204,8 @@ describe("a cluster's record", { skip: !QUORATE && "$QUORATE does not name the b
       Promise.all(targets.map(async (target) => (await ask(target, headers)).statusCode));
     assert.deepEqual(await statuses({ authorization }), [200, 200, 200]);
     const { headers } = await ask(targets[2], { authorization });
-    assert.deepEqual([headers["cache-control"], headers["content-disposition"]], ["no-store", "attachment"]);
+    assert.equal(headers["cache-control"], "no-store");
+    assert.equal(headers["content-disposition"], "attachment");
     for (const wrong of [
       {}, { authorization: "Bearer 0" }, { authorization, origin: "http://localhost:1" },
       { authorization, host: "rebound.example" }, { cookie: `token=${token}` },

@@ -72,8 +72,9 @@ async function continueSearch() {
   const range = searched.first < search.end
     ? `entries ${searched.first} to ${search.end - 1}` : "no entries";
   byId("searched").textContent = [
-    `${count} found among ${range} of this replica's own log, which a proof verifies one by one.`,
-    search.missing > 0 && `${search.missing} of their requests were pruned, erased or never fetched.`,
+    `${count} found among ${range} of this replica's own log. Only a proof is verified.`,
+    search.missing > 0 &&
+      `${search.missing} of their requests were pruned, erased or never fetched.`,
     "Reads that were not ordered are in no log.",
     "Credentials are masked by their names, which can miss one.",
   ].filter(Boolean).join(" ");

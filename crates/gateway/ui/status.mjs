@@ -54,7 +54,8 @@ function duration(seconds) {
 
 /** Says what this member rehearses. It is empty if there is nothing. */
 export const describeRehearsal = ({ rehearsal }) => (rehearsal
-  ? `This member has tried ${rehearsal.of} on a copy of the data for ${duration(rehearsal.seconds)}.`
+  ? `This member has tried ${rehearsal.of} on a copy of the data for ` +
+    `${duration(rehearsal.seconds)}.`
   : "");
 
 /** Describes each problem of the member in one line, with the words of `quorate status`. */

@@ -55,8 +55,8 @@ const PROGRAM_LAYERS: &str = "running output_files report system states confinem
 /// The modules of `audit`, likewise.
 const AUDIT_LAYERS: &str = "search archive outsider export walk upstream shortcut program \
                             differences tiles source folder sequencer summary exchanges \
-                            signatures replay since evidence finding backup overlay files events error Listener \
-                            Event Error ErrorKind";
+                            signatures replay since evidence finding backup overlay files \
+                            events error Listener Event Error ErrorKind";
 
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the
 /// crate's root.

@@ -12,8 +12,8 @@ use std::{
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate ui --config replica/quorate.toml\n\n\
-    Whoever has the address, and reaches this machine's loopback, reads every request. It is valid\n\
-    for an hour, or until the next `quorate ui`.")]
+    Whoever has the address, and reaches this machine's loopback, reads every request. It is\n\
+    valid for an hour, or until the next `quorate ui`.")]
 pub(crate) struct Ui {
     /// The quorate.toml of a replica on this machine
     #[arg(long, value_name = "FILE")]

@@ -5,11 +5,13 @@ mod archive;
 mod call;
 #[cfg(target_os = "linux")]
 mod evidence;
-pub(super) mod proof_file;
+mod proof_file;
 mod refresh;
 
 use crate::{
-    Console, Exit, Failure, files, policies,
+    Console, Exit, Failure,
+    exchange_text::ENDED,
+    files, policies,
     trust::PolicyFile,
     verdict::{AnyReport, check_age, receipt_cause, unverified},
 };
@@ -25,11 +27,6 @@ use quorate_proof::{
     verify_saved,
 };
 use std::path::{Path, PathBuf};
-
-const ENDED: &str = "this epoch has ended, so the proof is only as safe as its old keys";
-
-pub(super) const HEADERS_AS_SENT: &str = "the headers are those that were sent; under \
-    `users`, the application got only the signed person's name";
 
 #[derive(Debug, serde::Serialize)]
 struct SavedReport {

@@ -1,6 +1,7 @@
 //! A proof file verifies for every stored log, and no longer after any change of what it shows.
 
 use super::*;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
     ReceivedResponse, SentRequest,
     proof_file::{ProofFile, ProofFileError},
@@ -15,7 +16,7 @@ fn read(home: &Unpacked) -> ProofFile {
 fn each_kind_of_request_in_every_stored_cluster_has_a_proof() {
     let mut ended = 0;
     for (home, config) in search::stored_replicas() {
-        home.run(&format!("archive --config ~/{config} ~/archive")).unwrap();
+        home.run(&format!("archive --config ~/{config} --out ~/archive")).unwrap();
         let rows = home.lines(&format!("log --config ~/{config} --all ~/archive")).unwrap();
         let has_request = |row: &&Value| row["method"].is_string();
         let kind = |row: &Value| format!("{} {} {}", row["method"], row["status"], row["signer"]);
@@ -34,7 +35,7 @@ fn each_kind_of_request_in_every_stored_cluster_has_a_proof() {
             }
         }
     }
-    assert_eq!(ended, 0, "each of these archives ends in the newest epoch");
+    assert_eq!(ended, 4, "only the two kinds from before a split rest on an ended epoch");
 }
 
 #[test]
@@ -88,7 +89,13 @@ fn a_changed_proof_fails_and_an_added_header_is_not_shown() {
         ("not-in-log", |sent, _| sent.body = "other".into()),
         ("not-in-log", |sent, _| sent.path.push('x')),
         ("not-in-log", |_, received| spoil(header(&mut received.fields, "quorate-time"), 1)),
-        ("signature-wrong", |_, received| spoil(header(&mut received.fields, "quorate-proof"), 20)),
+        ("signature-wrong", |_, received| {
+            let value = header(&mut received.fields, "quorate-proof");
+            let mut proof =
+                String::from_utf8(STANDARD.decode(value.trim_matches(':')).unwrap()).unwrap();
+            spoil(&mut proof, 20);
+            *value = format!(":{}:", STANDARD.encode(proof));
+        }),
         ("signature-wrong", |sent, _| spoil(header(&mut sent.fields, "signature"), 20)),
         ("field-unbound", |sent, _| sent.fields.push(("signed-user".into(), "ana".into()))),
         ("field-unbound", |sent, _| sent.fields.retain(|it| !it.0.starts_with("signature"))),

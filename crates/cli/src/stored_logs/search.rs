@@ -50,7 +50,7 @@ fn every_stored_cluster_has_the_rows_of_its_archive() {
         let origin = Config::load(&home.path(&config)).unwrap().policy().origin_text().to_owned();
         assert_eq!(closing["head"]["size"], rows.len(), "{origin}");
         assert_eq!(rows[0]["event"], "the log begins", "{origin}");
-        let archived = home.run(&format!("archive --config ~/{config} ~/archive")).unwrap();
+        let archived = home.run(&format!("archive --config ~/{config} --out ~/archive")).unwrap();
         let (in_archive, closing) = search(&home, &format!("--config ~/{config} --all ~/archive"));
         let first = closing["searched"]["first"].as_u64().unwrap();
         assert_eq!(in_archive, rows[usize::try_from(first).unwrap()..], "{origin} {archived}");

@@ -119,8 +119,8 @@ mod tests {
             let mut request = quorate_replica::reads::probe(Salt([0; 16]));
             request.fields.push((SIGNED_USER.to_owned(), "ana".to_owned()));
             let params = format!(
-                "(\"@method\" \"@authority\" \"@path\" \"@query\" \"content-digest\"{covered})\
-                 ;created=1;keyid=\"{key}\""
+                "(\"@method\" \"@authority\" \"@path\" \"@query\" \"content-digest\" \
+                 \"idempotency-key\"{covered});created=1;keyid=\"{key}\""
             );
             let signature = Signature([0; 64]);
             request.signature =

@@ -62,7 +62,8 @@ impl Reports {
                 warn!(%replica, %slot, code = "copy-silent", "an instance gave no answer");
             }
             Comparison::Differs => {
-                warn!(%replica, %slot, code = "copy-differs", "an instance gave a different answer");
+                let code = "copy-differs";
+                warn!(%replica, %slot, code, "an instance gave a different answer");
             }
         }
     }

@@ -1,7 +1,10 @@
 //! `quorate log prove`: writes the proof of one exchange into a web page.
 
 use super::source::SourceArguments;
-use crate::{Console, Exit, Failure, command::verify::proof_file};
+use crate::{
+    Console, Exit, Failure,
+    exchange_text::{facts_json, facts_text, note_limits},
+};
 use quorate_audit::finding::AuditError;
 use quorate_gateway::codes::PROOF_DISCLOSES;
 use quorate_node::record::ProofPage;
@@ -39,12 +42,14 @@ impl Prove {
         let page = inclusion.page(&known.policies, &known.organisations, self.source.reveal);
         let ProofPage { html, proven } = page.map_err(|refusal| self.failure(&refusal))?;
         write_private(&self.out, html).map_err(|error| Failure::file(&self.out, &error))?;
-        let mut json = proof_file::facts_json(&proven);
+        let mut json = facts_json(&proven);
         json["file"] = self.out.display().to_string().into();
-        let text = format!("wrote {}\n{}", self.out.display(), proof_file::facts_text(&proven));
+        let text = format!("wrote {}\n{}", self.out.display(), facts_text(&proven));
         console.result(&json, text);
-        console.note(format_args!("note: {DISCLOSES}"));
-        proof_file::note_limits(console, &proven);
+        if !console.is_json() {
+            console.note(format_args!("note: {DISCLOSES}"));
+        }
+        note_limits(console, &proven);
         Ok(Exit::Done)
     }
 

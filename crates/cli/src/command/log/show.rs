@@ -2,7 +2,8 @@
 
 use super::{closing, source::SourceArguments};
 use crate::{
-    Console, Exit, Failure, command::verify::HEADERS_AS_SENT, exchange_text::exchange_text,
+    Console, Exit, Failure,
+    exchange_text::{HEADERS_AS_SENT, exchange_text},
 };
 use quorate_audit::{
     finding::AuditError,

@@ -1,6 +1,7 @@
 //! `quorate verify --archive`: checks the files that `quorate archive` or a replica wrote.
 
-use super::{ENDED, HEADERS_AS_SENT, PolicyFile, print_unverified};
+use super::{PolicyFile, print_unverified};
+use crate::exchange_text::{ENDED, HEADERS_AS_SENT};
 use crate::{Console, Exit, Failure};
 use quorate_audit::{archive::ArchiveFiles, exchanges::ExchangeCheck, finding::Finding};
 use quorate_ledger::archive::ArchivePart;

@@ -1,15 +1,19 @@
 //! `quorate verify FILE`: checks the file that `quorate log prove` wrote, and prints its exchange.
 
-use super::{ENDED, PolicyFile};
-use crate::{Console, Exit, Failure, exchange_text::exchange_text, files};
+use super::PolicyFile;
+use crate::{
+    Console, Exit, Failure,
+    exchange_text::{exchange_text, facts_json, facts_text, note_limits},
+    files,
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
-    Strict, digest_value,
-    proof_file::{ProofFile, ProofFileError, ProvenExchange},
+    Strict,
+    proof_file::{ProofFile, ProofFileError},
 };
-use quorate_system::text::{utc, visible};
+use quorate_system::text::visible;
 use quorate_types::Exchange;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::Path;
 
 pub(super) fn run(console: &Console, policy: &PolicyFile, path: &Path) -> Result<Exit, Failure> {
@@ -49,46 +53,5 @@ fn failure(path: &Path, error: &ProofFileError) -> Failure {
             "check that the policy is this service's; `quorate policy chain` gets all epochs",
         ),
         _ => failure,
-    }
-}
-
-pub(in crate::command) fn facts_json(proven: &ProvenExchange) -> Value {
-    let ProvenExchange { verdict, policy, ended, signer, person, .. } = proven;
-    json!({
-        "verified": true,
-        "index": verdict.facts.index.0,
-        "time": utc(verdict.facts.time),
-        "key": signer.map(|key| STANDARD.encode(key.0)),
-        "person": person,
-        "signers": verdict.names,
-        "replicas": verdict.replicas,
-        "origin": policy.origin_text(),
-        "policy": digest_value(&policy.digest()),
-        "development": verdict.development,
-        "ended": ended,
-    })
-}
-
-pub(in crate::command) fn facts_text(proven: &ProvenExchange) -> String {
-    let ProvenExchange { verdict, policy, signer, person, .. } = proven;
-    let (signers, replicas, index) = (verdict.signers, verdict.replicas, verdict.facts.index);
-    let keys = if verdict.development { " (development keys)" } else { "" };
-    let mut lines = vec![
-        format!("verified: {signers} of {replicas} replicas, entry {index}{keys}"),
-        format!("time      {}", utc(verdict.facts.time)),
-    ];
-    lines.extend(person.iter().map(|person| format!("person    {person}")));
-    lines.push(match signer {
-        Some(key) => format!("signer    key {}", STANDARD.encode(key.0)),
-        None => "signer    none is proven".to_owned(),
-    });
-    lines.push(format!("cosigners {}", visible(&verdict.names.join(", "), "")));
-    lines.push(format!("policy    {}", digest_value(&policy.digest())));
-    lines.join("\n")
-}
-
-pub(in crate::command) fn note_limits(console: &Console, proven: &ProvenExchange) {
-    if proven.ended {
-        console.note(format_args!("note: {ENDED}"));
     }
 }

@@ -147,7 +147,7 @@ fn check_record(Fixture { user, .. }: &Fixture) {
     assert!(forged.contains("dyn.ana") && !forged.contains("acme"), "{forged}");
     let all = log("--csv").exits(0).stdout;
     user.line("snapshot --config cluster/r3/quorate.toml --no-audit backup").exits(0);
-    user.line("archive --config cluster/r3/quorate.toml archive").exits(0);
+    user.line("archive --config cluster/r3/quorate.toml --out archive").exits(0);
     assert_eq!(
         [log("--csv backup"), log("--csv archive")].map(|it| it.exits(0).stdout),
         [&*all; 2]
@@ -156,7 +156,7 @@ fn check_record(Fixture { user, .. }: &Fixture) {
 
     let entry = row.split_whitespace().next().unwrap();
     let shown = log(&format!("show {entry}")).exits(0).stdout;
-    assert!(shown.contains("cookie: ***") && !shown.contains("bound-request"), "{shown}");
+    assert!(shown.contains("cookie: ***") && !shown.contains("bound-request-fields:"), "{shown}");
     assert!(log(&format!("show {entry} --reveal")).stdout.contains("cookie: sid="));
     let prove = format!("prove {entry} --out proof.html archive");
     log(&prove).fails(2, "proof-discloses");
