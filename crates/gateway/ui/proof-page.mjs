@@ -15,7 +15,7 @@ function showVerdict(text, kind) {
 /** @param {Awaited<ReturnType<typeof verifyProofFile>>} proven */
 function showProven({ verdict, signer, person, organisation, policyDigest, request, response }) {
   const { signers, replicas, names, index, time, origin, ended, development } = verdict;
-  const [, first] = response.fields.find(([name]) => name === "first-answer") ?? [];
+  const first = new Map(response.fields).get("first-answer");
   byId("facts").replaceChildren(...factList({
     Time: new Date(Number(time)).toISOString().replace("T", " ").replace("Z", " UTC"),
     Person: person,
