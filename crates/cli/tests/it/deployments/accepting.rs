@@ -142,7 +142,7 @@ fn a_quorum_of_organisations_accepts_differing_clocks_in_a_chain_of_the_last_rel
     assert_eq!(all.audit(&with_program).exits(0).json()["accepted_differences"], 3);
 
     // Without an instance, an audit lists the acceptances and does not accuse the log.
-    all.user.run(&["snapshot", "--config", "cluster/r0/quorate.toml", "backup"]).exits(0);
+    all.user.line("snapshot --plain --config cluster/r0/quorate.toml backup").exits(0);
     for knows_the_service in [true, false] {
         if !knows_the_service {
             fs::remove_file(all.user.path("backup/manifest.json")).unwrap();

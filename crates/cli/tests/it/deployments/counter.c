@@ -18,6 +18,11 @@ int main(int count, char **arguments) {
   if (bind(server, (struct sockaddr *)&at, sizeof at) || listen(server, 9)) return 1;
   for (char request[4096]; (client = accept(server, NULL, NULL)) >= 0; close(client)) {
     if (read(client, request, sizeof request) <= 0) continue;
+    /* Like the counter in Python, which may replace this one. */
+    if (request[0] != 'P') {
+      dprintf(client, "HTTP/1.0 501 Not Implemented\r\n\r\n");
+      continue;
+    }
     count = number_in("count") + 1;
     FILE *file = fopen("count", "w");
     fprintf(file, "%d", count), fclose(file);

@@ -83,13 +83,19 @@ fn a_chain_that_an_exit_has_stopped_comes_back_with_the_printed_deployment_long(
     let Some((fixture, _dev)) = Fixture::with_exits("--edition 5") else { return };
     // Its bundle lacks the policy, so the same file gives the running version.
     fixture.deploy_files("compose.yaml").fails(1, "deploy-same-version");
-    fixture.shell("printf photo >/log/upload; : >/log/job");
+    // A rehearsal must see the data, which a page shows.
     let url = crate::running::gateway(&fixture.ready, 0);
-    wait_for("the outage", || fixture.user.run(&["curl", "--data", ":", &url]).exit != 0);
+    fixture.shell("printf photo20270110 >/log/upload");
+    assert_eq!(fixture.user.run(&["curl", &url]).exits(0).stdout, "photo20270110");
+    fixture.shell(": >/log/job");
+    for _failure in 0..2 {
+        let post = || fixture.user.run(&["curl", "--data", ":", &url]).stdout;
+        wait_for("the outage", || post().contains("copies-silent"));
+    }
     fixture.wait_for_failed_check("--edition 6");
 
     fixture.user.line(&format!("deploy compose.yaml --edition 6 {url}")).exits(0);
     fixture.wait_until_serving();
     fixture.shell(": >/log/job");
-    wait_for("another job", || fixture.shell("cat /log/upload /log/done") == "photojj");
+    wait_for("another job", || fixture.shell("cat /log/upload /log/done") == "photo20270110jj");
 }

@@ -1,5 +1,6 @@
-/* Responds to each request with the output of the shell command in its body. With the argument
- * `rest`, it only waits for its stop. With a host's name, it exits with 0 if that has port 80. */
+/* Responds to each request with the output of the shell command in its body, or else with
+ * /log/upload. With the argument `rest`, it only waits for its stop. With a host's name, it exits
+ * with 0 if that has port 80. */
 #include <netdb.h>
 #include <signal.h>
 #include <stdio.h>
@@ -30,7 +31,7 @@ int main(int count, char **arguments) {
     }
     if (*text == '\r') {
       text[fread(text, 1, length, request)] = 0;
-      FILE *output = popen(text, "r");
+      FILE *output = popen(*text ? text : "cat /log/upload 2>/dev/null", "r");
       text[fread(text, 1, sizeof text - 1, output)] = 0;
       pclose(output);
       dprintf(client, "HTTP/1.0 200 OK\r\nContent-Length: %zu\r\n\r\n%s", strlen(text), text);

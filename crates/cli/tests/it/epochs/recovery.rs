@@ -99,7 +99,7 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup_long() {
         "cluster/r0/keys/common.key",
         fs::read(user.path("other/r0/keys/common.key")).unwrap(),
     );
-    recover(&members, 4, "").fails(2, "recovery-invalid");
+    recover(&members, 4, "").fails(2, "backup-secret");
     user.write("cluster/r0/keys/common.key", secret);
     assert!(!fs::exists(user.path("cluster/r4/recovery.txt")).unwrap());
     for options in [String::new(), format!(" --signed {}", new_files("recovery.txt"))] {
