@@ -190,7 +190,7 @@ stage_rotation() {
 
 list_skips() { sed -n 's/^skipped tests: /left out: /p' "$1" | sort -u; }
 
-# Imitates an older kernel that forbids user namespaces. Only `cli` and `host` run programs.
+# Imitates an older kernel that forbids user namespaces. Only three crates run programs.
 stage_limited() {
     export QUORATE_SANDBOX_LIMIT=landlock=2,no-namespaces
     local chosen run=(cargo test --workspace --no-fail-fast --test it --test programs

@@ -87,7 +87,7 @@ def measure_replica(options: argparse.Namespace, work: Path, size_mb: int) -> Du
 
 def measure_peer(options: argparse.Namespace, work: Path) -> float:
     work.mkdir()
-    script = str(shutil.copy(BENCH.parent / "crates/host/dumps/postgres.sh", work))
+    script = str(shutil.copy(BENCH.parent / "crates/version/dumps/postgres.sh", work))
     user = "postgres" if os.getuid() == 0 else None
     if user:
         shutil.chown(work, user)

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Callable, Iterable, Iterator, Mapping, Sequence
 
-SCRIPTS = Path(__file__).resolve().parents[2] / "crates/host/dumps"
+SCRIPTS = Path(__file__).resolve().parents[2] / "crates/version/dumps"
 SCRIPT_BYTES_MAX = 64 << 10
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 

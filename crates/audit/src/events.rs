@@ -1,6 +1,6 @@
 //! What an audit tells its caller while it runs.
 
-use quorate_host::program::NoticeBoard;
+use quorate_sandbox::NoticeBoard;
 use std::sync::Arc;
 
 /// Something that an operator may want to see.

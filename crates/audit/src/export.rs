@@ -11,13 +11,11 @@ use crate::{
     upstream::FreshInstance,
 };
 use quorate_config::Config;
-use quorate_host::program::{
-    FilesError,
-    states::{ExportFolder, KeptStates},
-};
+use quorate_host::program::states::{ExportFolder, KeptStates};
 use quorate_proof::Entry;
 use quorate_replica::entries::is_stripped;
 use quorate_types::{Index, UnixMillis};
+use quorate_version::FilesError;
 use std::path::Path;
 
 const CODE: &str = "export-failed";

@@ -2,9 +2,9 @@
 
 use crate::Error;
 use quorate_config::{Config, SequencerConfig};
-use quorate_host::program::remove_written;
 use quorate_ledger::{FileDisk, policies};
 use quorate_proof::{PolicyChain, PolicyTree, Strict};
+use quorate_system::entries::remove_written;
 use quorate_types::plain_text;
 use std::{
     fs,

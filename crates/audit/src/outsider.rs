@@ -15,12 +15,14 @@ use quorate_crypto::CommonSecret;
 use quorate_host::{
     CallRules, LaterEpoch, LaterEpochs, REPLAY_TIMEOUT_FACTOR, ReplayProgram,
     agreed::AgreedValues,
-    program::{Author, Mechanism, Profile, ProgramPlan, Readiness, Saving},
+    program::{ProgramPlan, Saving},
 };
 use quorate_node::{ProgramWaits, ReplaySettings, backup::versions_in};
 use quorate_proof::PolicyChain;
 use quorate_replica::epochs::committee_of;
+use quorate_sandbox::Author;
 use quorate_types::Digest;
+use quorate_version::{Mechanism, Profile, Readiness};
 use std::{
     fs,
     path::{Path, PathBuf},

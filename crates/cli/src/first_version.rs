@@ -3,11 +3,9 @@
 
 use crate::{Console, Failure, files};
 use quorate_gateway::ProgramRules;
-use quorate_host::program::{
-    Profile,
-    versions::{ProgramVersions, VersionHashes},
-};
+use quorate_host::program::versions::{ProgramVersions, VersionHashes};
 use quorate_types::{Digest, Index};
+use quorate_version::Profile;
 use std::{fs, path::Path};
 
 pub(crate) const CODE: &str = "first-version-differs";
@@ -46,7 +44,7 @@ pub(crate) fn hash(command: &str, files: Option<&Path>) -> Result<VersionHashes,
 
 /// Compares with what a gateway's status says. That is unproven, so it only prevents accidents.
 pub(crate) fn with_gateway(own: VersionHashes, rules: Option<ProgramRules>) -> Comparison {
-    let parse = |text: Option<String>| quorate_host::program::parse_digest(&text?);
+    let parse = |text: Option<String>| quorate_version::parse_digest(&text?);
     let (version, files) = rules.map(|rules| (rules.first_version, rules.first_files)).unzip();
     let yours = format!("your first version is {}", own.version);
     match [version, files].map(|hash| parse(hash?)) {

@@ -8,11 +8,11 @@ use quorate_config::{
     joint::change::{Accepted, check_next, describe, id_of, shared_keys, warnings},
 };
 use quorate_gateway::proposals::Proposals;
-use quorate_host::program::Profile;
 use quorate_proof::NextEpoch;
 use quorate_replica::epochs::{Approvals, approval::REQUEST_BYTES_MAX};
 use quorate_system::clock::wall_clock;
-use quorate_types::{ReplicaId, Wire};
+use quorate_types::{ReplicaId, Wire as _};
+use quorate_version::Profile;
 use serde_json::json;
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 use crate::Console;
 use indicatif::ProgressBar;
 use quorate_audit::{Event, Listener};
-use quorate_host::program::{CALLS_UNDETECTED, NoticeBoard};
+use quorate_sandbox::{CALLS_UNDETECTED, NoticeBoard};
 use quorate_system::locked;
 use std::sync::Mutex;
 

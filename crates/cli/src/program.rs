@@ -170,7 +170,7 @@ impl Program {
         let (name, path) = (self.name(), std::env::var_os("PATH").unwrap_or_default());
         let is_found = std::env::split_paths(&path).any(|folder| folder.join(&name).is_file());
         match std::env::args_os().next().filter(|_| !is_found) {
-            Some(argv0) => quorate_host::program::quote_for_shell(&argv0.to_string_lossy()),
+            Some(argv0) => quorate_version::quote_for_shell(&argv0.to_string_lossy()),
             None => name,
         }
     }
@@ -200,7 +200,7 @@ impl Program {
 /// cost more than most of them do otherwise.
 #[cfg(target_os = "linux")]
 fn run_as_sandbox_process() -> Option<Failure> {
-    use quorate_host::program::{GUARD_COMMAND, run_program};
+    use quorate_sandbox::{GUARD_COMMAND, run_program};
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next()? != GUARD_COMMAND {
         return None;

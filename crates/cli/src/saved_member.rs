@@ -6,7 +6,9 @@ use quorate_config::{
     Config,
     init::{FurtherSpec, ImageSpec, ProgramSpec},
 };
-use quorate_host::program::{Bundle, DumpScript, FurtherImage, Image, ProgramPlan, parse_digest};
+use quorate_host::program::ProgramPlan;
+use quorate_image::Image;
+use quorate_version::{Bundle, DumpScript, FurtherImage, parse_digest};
 use std::{
     collections::BTreeMap,
     fs,

@@ -26,8 +26,9 @@ use quorate_config::{
     AnswerRules, ConfigFile, InitError, InstanceTable, create_service, init::ProgramSpec,
     is_external,
 };
-use quorate_host::program::{Change, EnvFile, FurtherImage, Profile, Readiness, RootArchive};
+use quorate_image::RootArchive;
 use quorate_protocol::EngineKind;
+use quorate_version::{Change, EnvFile, FurtherImage, Profile, Readiness};
 use std::{
     path::{Path, PathBuf},
     sync::OnceLock,
@@ -129,7 +130,7 @@ pub(crate) struct ProgramArguments {
     /// A route such as '/orders/*' whose GET and HEAD change nothing. A second instance at each
     /// replica answers them without ordering, for clients that ask for that
     #[arg(long, value_name = "ROUTE", requires = "program")]
-    #[arg(value_parser = |it: &str| quorate_host::route::check(it).map(|()| it.to_owned()))]
+    #[arg(value_parser = |it: &str| quorate_version::route::check(it).map(|()| it.to_owned()))]
     read_route: Vec<String>,
     #[command(flatten)]
     agreement: AgreementArguments,

@@ -10,7 +10,8 @@ use crate::{
     service::DraftService,
     tree::{Place, Problem},
 };
-use quorate_host::program::{Bundle, BundleContents, DumpScript, Image};
+use quorate_image::Image;
+use quorate_version::{Bundle, BundleContents, DumpScript};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},

@@ -11,7 +11,7 @@ use crate::{
     users,
     variables::{PROJECT_NAME, Variables},
 };
-use quorate_host::program::{FileTree, FurtherImage};
+use quorate_version::{FileTree, FurtherImage};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SERVICES_MAX: usize = FurtherImage::COUNT_MAX + 1;

@@ -11,9 +11,10 @@
 //! Nothing gets its name there before it was read and checked completely.
 
 use crate::{Caller, Error, reference::Reference, registry::Registry};
-use quorate_host::program::{Image, parse_digest};
+use quorate_image::Image;
 use quorate_proof::sha256;
 use quorate_system::files::{self, ignore_not_found};
+use quorate_version::parse_digest;
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File},

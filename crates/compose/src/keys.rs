@@ -3,7 +3,7 @@
 //! Each list has names between spaces, and a name may end with `*`.
 
 use crate::item::Item;
-use quorate_host::program::Image;
+use quorate_image::Image;
 
 /// The key for Quorate's own settings.
 pub(crate) const OWN: &str = "x-quorate";

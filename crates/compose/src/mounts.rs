@@ -8,7 +8,7 @@ use crate::{
     sources::{Content, MountedFiles, ProjectFolder, shown},
     variables::Variables,
 };
-use quorate_host::program::{FileTree, ImageRules, Mount, ProfileChange};
+use quorate_version::{FileTree, ImageRules, Mount, ProfileChange};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},

@@ -23,9 +23,10 @@
 //! - **`images/ID`:** each image's archive, once, sorted by ID.
 
 use crate::{Application, Caller, Error, images, service::built_in_script};
-use quorate_host::program::{Bundle, DumpScript, Image, ProfileChange, parse_digest};
+use quorate_image::Image;
 use quorate_proof::sha256;
 use quorate_system::files::{read_limited, rename};
+use quorate_version::{Bundle, DumpScript, ProfileChange, parse_digest};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! The name of an image, as Docker reads it: `[REGISTRY/]REPOSITORY[:TAG][@sha256:HEX]`.
 
-use quorate_host::program::parse_digest;
 use quorate_types::Digest;
+use quorate_version::parse_digest;
 use std::{fmt, net::IpAddr};
 
 const DEFAULT_REGISTRY: &str = "docker.io";

@@ -8,9 +8,10 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use docker_credential::{CredentialRetrievalError, DockerCredential};
 use indicatif::ProgressBar;
 use quorate_client::Authorities;
-use quorate_host::program::{Image, parse_digest};
+use quorate_image::Image;
 use quorate_proof::sha256;
 use quorate_types::{Digest, Sha256};
+use quorate_version::parse_digest;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{

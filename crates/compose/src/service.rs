@@ -10,7 +10,7 @@ use crate::{
     tree::{Place, Problem},
     variables::Variables,
 };
-use quorate_host::program::{DumpScript, FurtherImage, ProfileChange, RestartPolicy, Service};
+use quorate_version::{DumpScript, FurtherImage, ProfileChange, RestartPolicy, Service};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,

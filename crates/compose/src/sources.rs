@@ -1,8 +1,8 @@
 //! Reads the files that services mount. All operators learn them, so each lies in the folder of the
 //! first Compose file, also behind its links, and is no key of a member.
 
-use quorate_host::program::{Bundle, FileTree};
 use quorate_system::files::read_limited;
+use quorate_version::{Bundle, FileTree};
 use std::{
     collections::BTreeMap,
     fs::{self, File},

@@ -46,7 +46,7 @@ impl Caller for Desktop {
 
 fn image_config(process: &Value) -> String {
     let layers = json!({ "diff_ids": [format!("sha256:{}", sha256(&LAYER))] });
-    let architecture = quorate_host::program::Image::own_architecture();
+    let architecture = quorate_image::Image::own_architecture();
     json!({ "os": "linux", "architecture": architecture, "rootfs": layers, "config": process })
         .to_string()
 }

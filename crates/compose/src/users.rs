@@ -7,8 +7,8 @@ use crate::{
     keys::OWN,
     yaml,
 };
-use quorate_host::program::{Organisation, ProfileChange, UserRules};
 use quorate_proof::PublicUrl;
+use quorate_version::{Organisation, ProfileChange, UserRules};
 use std::{collections::BTreeSet, path::Path};
 
 pub(crate) const KEY: &str = "users";

@@ -34,10 +34,8 @@ use crate::{
 use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
-use quorate_host::program::{
-    Bundle, DumpRules, DumpScript, EnvFile, FilesError, FurtherImage, Image, ImageRules, Mechanism,
-    Profile, Readiness, RootArchive, copy_portably,
-};
+use quorate_host::program::copy_portably;
+use quorate_image::{Image, RootArchive};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
@@ -47,6 +45,10 @@ use quorate_system::{
     files::{self, Staging},
 };
 use quorate_types::Chain;
+use quorate_version::{
+    Bundle, DumpRules, DumpScript, EnvFile, FilesError, FurtherImage, ImageRules, Mechanism,
+    Profile, Readiness,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -129,9 +131,9 @@ pub struct ProgramSpec {
     /// The `HOST:PORT` of its mail server.
     pub mail: Option<String>,
     /// The organisations that sign for their people.
-    pub users: Option<quorate_host::program::UserRules>,
+    pub users: Option<quorate_version::UserRules>,
     /// What is replaced in response bodies.
-    pub replace: Vec<quorate_host::BodyRule>,
+    pub replace: Vec<quorate_version::BodyRule>,
     /// How long the program may take to listen, unless that is the default.
     pub start_timeout_ms: Option<u64>,
     /// How long it may take to respond, unless that is the default.
@@ -195,7 +197,7 @@ impl ProgramSpec {
     /// A worker acts outside of requests, so only `timers` make its instances agree.
     fn has_worker(&self) -> bool {
         let bundle = self.bundle.as_ref();
-        self.further.iter().any(|spec| spec.rules.is_worker(&spec.image.config, bundle))
+        self.further.iter().any(|spec| spec.image.config.is_worker(&spec.rules, bundle))
     }
 
     /// Returns the name of a further image's copy. Services share that of their image.

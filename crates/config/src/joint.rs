@@ -41,10 +41,10 @@ use crate::{
 };
 use public_sequencer::PublicSequencer;
 use quorate_crypto::KeyError;
-use quorate_host::program::Profile;
 use quorate_proof::sha256;
 use quorate_system::clock::since_epoch;
 use quorate_types::{Chain, Digest, ReplicaId};
+use quorate_version::Profile;
 use roster::Roster;
 use std::{
     fs, io,

@@ -6,8 +6,9 @@ mod problems;
 mod sequencer;
 
 pub use activity::{Activity, CheckpointVotes, LastReport, RunningRehearsal};
-pub use audience::{Audience, HIDDEN_VARIABLES, hide_variables};
+pub use audience::{HIDDEN_VARIABLES, hide_variables};
 pub use problems::Problem;
+pub use quorate_system::warning::{Audience, ProgramWarning};
 pub use sequencer::{SequencerDifference, SequencerInstance, SequencerReport};
 
 use serde::{Deserialize, Serialize};
@@ -356,21 +357,6 @@ impl ProgramRules {
         let is_old = self.warnings.iter().any(|warning| warning.code == "program-old-folder-rules");
         let is_known = !self.agree.is_empty() || is_old;
         is_known && !self.is_traced()
-    }
-}
-
-/// A problem of a program that does not keep it from serving.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct ProgramWarning {
-    /// The code, for `quorate explain`.
-    pub code: String,
-    /// One sentence.
-    pub reason: String,
-}
-
-impl std::fmt::Display for ProgramWarning {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.code, self.reason)
     }
 }
 

@@ -6,5 +6,8 @@ pub(super) mod foreign_text;
 mod git;
 mod in_flight;
 pub(super) mod instance;
+pub(crate) mod listeners;
+#[cfg(test)]
+mod routes;
 mod timed;
 pub(super) mod urls;

@@ -34,36 +34,28 @@
 //! | `call` | sends one request, and normalizes its response |
 //! | [`program`] | runs a program; [`program::states`] keeps and deletes its checkpoints |
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
-//! | `body_rules`, `json`, [`route`] | replace values that cannot agree; name routes |
-//! | `listener`, `epochs`, `text` | list sockets; tell what later members changed; parse and quote |
+//! | `epochs` | tells what later members have changed |
 
 pub mod agreed;
-mod body_rules;
 mod call;
 mod epochs;
 #[cfg(test)]
 mod fake;
-mod json;
 mod layer2;
-mod listener;
 pub mod program;
 mod reads;
 pub mod rehearsal;
 mod restore;
-pub mod route;
 mod status;
 mod switching;
-mod text;
 mod worker;
 
-pub use body_rules::{BodyRule, BodyRules};
 pub use call::{
     foreign_text::header_warnings,
     instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     urls::client_url,
 };
 pub use epochs::{LaterEpoch, LaterEpochs};
-pub use json::canonical_json;
 pub use layer2::{
     Unbatcher,
     sequencer_host::{HostEvent, SequencerHost},

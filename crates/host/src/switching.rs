@@ -4,10 +4,8 @@ pub(super) mod dumping;
 pub(super) mod file_checks;
 pub(super) mod saving;
 
-use crate::{
-    program::{FilesError, ProgramError},
-    status::state_loss::StateLoss,
-};
+use crate::{program::ProgramError, status::state_loss::StateLoss};
+use quorate_version::FilesError;
 use tokio::task::spawn_blocking;
 
 /// Runs file operations on another thread, so that the host's thread can handle waiting calls.

@@ -64,12 +64,6 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{ReplicaId, UnixMillis};
 use std::{fmt, time::Duration};
 
-/// The most bytes of a mail.
-pub const MAIL_BYTES_MAX: usize = 32 << 20;
-
-/// The most recipients of a mail.
-pub const RECIPIENTS_MAX: usize = 1_000;
-
 /// For so long, a mail waits at most, and its notes are remembered.
 pub const LIFETIME: Duration = Duration::from_secs(5 * 24 * 60 * 60);
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
-const ALLOWED: [(&str, &[&str]); 24] = [
+const ALLOWED: [(&str, &[&str]); 27] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -23,27 +23,36 @@ const ALLOWED: [(&str, &[&str]); 24] = [
     ("client", &["proof"]),
     ("rollup", &["replica", "service", "proof", "crypto"]),
     ("session", &["client", "proof", "system"]),
-    ("host", &["system", "client", "gateway", "ledger", "replica", "rollup", "proof", "crypto"]),
-    ("compose", &["host", "system", "client", "proof"]),
+    ("version", &["system", "proof", "crypto"]),
+    ("image", &["version", "system", "proof"]),
+    ("sandbox", &["version", "system", "proof"]),
+    (
+        "host",
+        &[
+            "sandbox", "image", "version", "system", "client", "gateway", "ledger", "replica",
+            "rollup", "proof", "crypto",
+        ],
+    ),
+    ("compose", &["image", "version", "system", "client", "proof"]),
     (
         "config",
         &[
-            "host", "system", "client", "gateway", "ledger", "replica", "protocol", "service",
-            "rollup", "proof", "crypto", "groups",
+            "host", "sandbox", "image", "version", "system", "client", "gateway", "ledger",
+            "replica", "protocol", "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
     (
         "node",
         &[
-            "config", "host", "system", "client", "gateway", "ledger", "replica", "protocol",
-            "service", "rollup", "proof", "crypto", "groups",
+            "config", "host", "sandbox", "version", "system", "client", "gateway", "ledger",
+            "replica", "protocol", "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
     (
         "audit",
         &[
-            "node", "config", "host", "system", "client", "gateway", "ledger", "replica",
-            "service", "rollup", "proof", "crypto", "groups",
+            "node", "config", "host", "sandbox", "version", "system", "client", "gateway",
+            "ledger", "replica", "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
     ("cli", ALL_LIBRARIES),
@@ -57,7 +66,8 @@ const ALLOWED: [(&str, &[&str]); 24] = [
 /// All crates except `cli` and `quorate`.
 const ALL_LIBRARIES: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
-    "session", "system", "host", "config", "node", "audit", "sim", "groups", "compose",
+    "session", "system", "host", "config", "node", "audit", "sim", "groups", "compose", "version",
+    "image", "sandbox",
 ];
 
 /// These crates must not depend on any package in [`IO`], not even indirectly.

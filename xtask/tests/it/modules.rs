@@ -42,15 +42,17 @@ const CONFIG_LAYERS: [&str; 12] = [
 ];
 
 /// The modules of `host`, likewise.
-const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching status call program \
-                           agreed body_rules json route listener epochs text";
+const HOST_LAYERS: &str =
+    "worker rehearsal reads restore layer2 switching status call program agreed epochs";
 
 /// The modules of `host::program`, likewise.
 const PROGRAM_LAYERS: &str = "running output_files report system states confinement versions \
-                              store_folder plan address port error sandbox tracer clock_file \
-                              preload request_starts mail_spool mail_file timer_file messages \
-                              image_parts owners exceptions people rules subnet notices threads \
-                              descendants exits process_status restart_policy files edition";
+                              store_folder plan address error mail_spool people files";
+
+/// The modules of `sandbox`, likewise.
+const SANDBOX_LAYERS: &str = "port sandbox tracer clock_file preload request_starts mail_file \
+                              timer_file messages exceptions notices threads descendants exits \
+                              process_status listener";
 
 /// The modules of `audit`, likewise.
 const AUDIT_LAYERS: &str = "search archive outsider export walk upstream shortcut program \
@@ -243,10 +245,22 @@ fn a_forbidden_import_is_found_in_every_spelling() {
 }
 
 #[test]
+fn a_module_of_sandbox_uses_only_the_modules_below_it() {
+    let layers = Vec::from_iter(SANDBOX_LAYERS.split(' '));
+    let mut modules = modules("sandbox");
+    modules.iter_mut().for_each(|module| module.uses.truncate(module.production_uses));
+    let is_allowed =
+        |from: &[String], to: &[String]| from.is_empty() || points_down(&layers, from, to);
+    assert_none(refused(&modules, is_allowed), "imports against the order of sandbox's modules");
+}
+
+#[test]
 fn sandbox_and_tracer_know_no_profile() {
-    let is_allowed = |from: &[String], to: &[String]| {
-        let is_confining = from.get(1).is_some_and(|name| name == "sandbox" || name == "tracer");
-        !is_confining || to.get(2).is_none_or(|name| name != "profile")
-    };
-    assert_none(refused(&host_modules(), is_allowed), "uses of a version's profile");
+    let mut sources = files(".rs");
+    sources.retain(|source| source.path.starts_with("crates/sandbox/src/"));
+    assert!(sources.len() > 20);
+    sources.retain(|source| {
+        source.text.lines().any(|line| !line.trim().starts_with("//") && line.contains("Profile"))
+    });
+    assert_none(sources.iter().map(|it| it.path.clone()).collect(), "uses of a version's profile");
 }

@@ -26,10 +26,10 @@ use quorate_client::{Authorities, Endpoint};
 use quorate_compose::Application;
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
-use quorate_host::program::{
+use quorate_types::Digest;
+use quorate_version::{
     Change, EnvFile, Mechanism, Profile, ProfileChange, parse_digest, quote_for_shell,
 };
-use quorate_types::Digest;
 use rollout::Rollout;
 use serde_json::json;
 use std::{

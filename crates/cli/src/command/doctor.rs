@@ -47,22 +47,22 @@ mod start_secret;
 mod timing;
 mod tls;
 
-use crate::setup::compose::{self, ComposeArguments, ComposeFiles, TakesCompose};
 use crate::{
     Console, Exit, Failure,
     files::{load_config, load_sequencer},
     notices::note_if_untraced,
     runtime::{block_on, exit_at_next_signal, stop_signal},
     setup::{
-        ProgramArguments, check_network, check_root, drop_missing_mechanisms, warn_of_ignored,
+        ProgramArguments, check_network, check_root,
+        compose::{self, ComposeArguments, ComposeFiles, TakesCompose},
+        drop_missing_mechanisms, warn_of_ignored,
     },
 };
 use instances::{Launcher, Service};
 use quorate_compose::Application;
-use quorate_host::{
-    CallRules, InstanceProblem,
-    program::{Mechanism, NoticeBoard, quote_for_shell},
-};
+use quorate_host::{CallRules, InstanceProblem};
+use quorate_sandbox::NoticeBoard;
+use quorate_version::{Mechanism, quote_for_shell};
 use search::{Found, Search};
 use serde_json::{Value, json};
 use settings::Settings;

@@ -1,16 +1,17 @@
 //! `quorate init`: creates the files of a new cluster.
 
-use crate::setup::compose::{ComposeArguments, ComposeFiles, TakesCompose, has_compose_name};
 use crate::{
     Console, Exit, Failure, Program,
     groups::{GroupArguments, print_conditions},
     setup::{
-        self, AnswerArguments, ENGINE_HELP, OutboxArguments, ProgramArguments, failure,
-        print_tls_advice, service_for,
+        self, AnswerArguments, ENGINE_HELP, OutboxArguments, ProgramArguments,
+        compose::{ComposeArguments, ComposeFiles, TakesCompose, has_compose_name},
+        failure, print_tls_advice, service_for,
     },
 };
 use quorate_compose::Application;
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
+use quorate_host::program::machine;
 use quorate_types::ReplicaId;
 use serde_json::json;
 use std::path::PathBuf;
@@ -140,7 +141,7 @@ impl Init {
         self.program.warn_without_files(console);
         self.program.warn_without_checkpoints(console);
         // The replicas may run on other machines, so this is no error.
-        for error in plan.program.iter().flat_map(|spec| spec.rules().find_missing()) {
+        for error in plan.program.iter().flat_map(|spec| machine::find_missing(&spec.rules())) {
             console.warning(error.code(), &error.to_string());
         }
         if self.groups.is_given() {

@@ -11,8 +11,9 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_config::{ConfigError, joint::late::LateMember};
 use quorate_gateway::Status;
-use quorate_host::program::Profile;
+use quorate_host::program::machine;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
+use quorate_version::Profile;
 use serde_json::json;
 use std::{
     path::PathBuf,
@@ -134,7 +135,7 @@ impl Join {
             console.warning("erase-deadline-differs", &warning);
         }
         let rules = Profile::of_names(&config.file().instance.agree).unwrap_or_default();
-        for error in rules.find_missing() {
+        for error in machine::find_missing(&rules) {
             console.warning(error.code(), &error.to_string());
         }
         let me = config.me();

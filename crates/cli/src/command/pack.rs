@@ -4,7 +4,7 @@ use crate::{
     Console, Exit, Failure,
     setup::compose::{ComposeFiles, refusal},
 };
-use quorate_host::program::quote_for_shell;
+use quorate_version::quote_for_shell;
 use serde_json::json;
 use std::{collections::BTreeMap, path::PathBuf};
 

@@ -24,7 +24,6 @@ use quorate_config::{
     },
 };
 use quorate_host::program::{
-    Profile,
     states::StateFile,
     versions::{ProgramVersions, UNKNOWN_FIRST},
 };
@@ -35,6 +34,7 @@ use quorate_node::{
 };
 use quorate_proof::PolicyChain;
 use quorate_types::{Digest, ReplicaId, StableCertificate};
+use quorate_version::Profile;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 

@@ -23,8 +23,9 @@ use quorate_gateway::{
     CheckpointVotes, DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus,
     ProgramRules, Status,
 };
-use quorate_host::program::{CALLS_UNDETECTED, Profile, UserRules};
 use quorate_proof::Trust;
+use quorate_sandbox::CALLS_UNDETECTED;
+use quorate_version::{Profile, UserRules};
 use std::{fmt::Write as _, path::PathBuf};
 
 /// The status mentions the agreed time only if it is further ahead of the clock than this.

@@ -6,12 +6,11 @@ use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
-    program::{
-        NoticeBoard, POSTGRES_SOCKETS, Profile, Program, ProgramError, ProgramPlan,
-        SandboxExceptions, SecretFolders,
-    },
+    program::{Program, ProgramError, ProgramPlan, SecretFolders},
 };
+use quorate_sandbox::{NoticeBoard, POSTGRES_SOCKETS, SandboxExceptions};
 use quorate_system::Restart;
+use quorate_version::Profile;
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},

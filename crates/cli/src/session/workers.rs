@@ -10,11 +10,13 @@ use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
-    program::{Mechanism, NoticeBoard, Profile, Program, ProgramError, ProgramPlan},
+    program::{Program, ProgramError, ProgramPlan, machine},
 };
+use quorate_sandbox::NoticeBoard;
 use quorate_session::workers::{Worker, WorkerPool};
 use quorate_system::Restart;
 use quorate_types::{Digest, UnixMillis};
+use quorate_version::{Mechanism, Profile};
 use std::{path::Path, time::Duration};
 use tokio::{
     net::TcpListener,
@@ -52,7 +54,8 @@ impl Workers {
         agreed: AgreedValues,
         blocked: Blocked,
     ) -> Result<Self, Failure> {
-        Mechanism::Trace.check().map_err(|error| Failure::failed(error.code(), error))?;
+        machine::check_mechanism(Mechanism::Trace)
+            .map_err(|error| Failure::failed(error.code(), error))?;
         check_rules(&spec.rules()).map_err(|reason| Failure::usage("program-options", reason))?;
         // No deployment switches all members at once, so the default must not follow the release.
         let spec = &ProgramSpec { edition: spec.edition.or(Some(1)), ..spec.clone() };

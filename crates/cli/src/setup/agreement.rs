@@ -3,10 +3,8 @@
 use crate::{Console, Failure};
 use quorate_compose::read_users;
 use quorate_config::{InstanceTable, init::ProgramSpec};
-use quorate_host::{
-    BodyRule, BodyRules,
-    program::{Change, Mechanism, Profile, ProfileChange, ProgramError, UserRules},
-};
+use quorate_host::program::{ProgramError, machine};
+use quorate_version::{BodyRule, BodyRules, Change, Mechanism, Profile, ProfileChange, UserRules};
 use std::{collections::BTreeSet, path::Path};
 
 const BODY_RULES: &str = "--replace-text or --replace-json";
@@ -170,7 +168,7 @@ pub(crate) fn drop_missing_mechanisms(
     let wanted = spec.rules().mechanisms;
     let is_default = spec.mechanisms.is_none();
     for mechanism in &wanted {
-        match mechanism.check_for(&spec.rules()) {
+        match machine::check_mechanism_for(*mechanism, &spec.rules()) {
             Err(ref error @ ProgramError::Missing { ref reason, .. }) if is_default => {
                 let name = mechanism.name();
                 let loss = mechanism.loss();
@@ -188,7 +186,7 @@ pub(crate) fn drop_missing_mechanisms(
 
 /// Refuses a program whose network this machine cannot make. Without one, it would be exposed.
 pub(crate) fn check_network(spec: &ProgramSpec) -> Result<(), Failure> {
-    spec.rules().check_own_network().map_err(|error| Failure::failed(error.code(), error))
+    machine::check_own_network(&spec.rules()).map_err(|error| Failure::failed(error.code(), error))
 }
 
 pub(super) fn check_rules(spec: &ProgramSpec) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 use super::refusal;
 use crate::Failure;
 use quorate_compose::Application;
-use quorate_host::program::{DumpRules, DumpScript, FilesError, Profile, ProfileChange};
+use quorate_version::{DumpRules, DumpScript, FilesError, Profile, ProfileChange};
 use std::{collections::BTreeMap, path::Path, sync::OnceLock};
 
 /// A script for each named image, or `None` for `none`.

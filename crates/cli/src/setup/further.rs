@@ -3,7 +3,8 @@
 use super::dumps::split_name;
 use quorate_compose::Application;
 use quorate_config::init::FurtherSpec;
-use quorate_host::program::{FilesError, FurtherImage, Image, ImageRules, ProfileChange, Service};
+use quorate_image::Image;
+use quorate_version::{FilesError, FurtherImage, ImageRules, ProfileChange, Service};
 use std::{collections::BTreeMap, num::NonZeroU16, path::Path};
 
 /// What `--with`, `--with-run`, `--volume NAME=` and `--service-port NAME=` ask for.

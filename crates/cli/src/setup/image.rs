@@ -8,7 +8,8 @@ use super::{
 use crate::{Console, Failure};
 use quorate_compose::Application;
 use quorate_config::init::ImageSpec;
-use quorate_host::program::{Bundle, FilesError, FurtherImage, Image, ImageRules};
+use quorate_image::Image;
+use quorate_version::{Bundle, FilesError, FurtherImage, ImageRules};
 use std::{
     path::{Path, PathBuf},
     sync::OnceLock,
@@ -150,7 +151,7 @@ impl ImageArguments {
         let port = self.own_port()?;
         let image = self.read.get_or_init(|| Image::read(path)).as_ref();
         let image = image.map_err(|error| refusal(error.clone()))?;
-        let rules = ImageRules::asked(image, port, &self.own_volumes()).map_err(options_refusal)?;
+        let rules = image.asked_rules(port, &self.own_volumes()).map_err(options_refusal)?;
         Ok(Some((image, ImageRules { user: self.user.clone(), name, ..rules })))
     }
 

@@ -3,10 +3,9 @@
 use super::refusal;
 use crate::{Console, Failure};
 use quorate_config::init::{ImageSpec, ProgramSpec};
-use quorate_host::program::{
-    EnvFile, FilesError, Image, ImageRules, ProfileChange, RootArchive, check_ports,
-    versions::check_files_of_image,
-};
+use quorate_host::program::versions::check_files_of_image;
+use quorate_image::{Image, RootArchive, check_ports};
+use quorate_version::{EnvFile, FilesError, ImageRules, ProfileChange};
 use std::path::Path;
 
 /// Whether a value is anything but `none`.
@@ -51,7 +50,9 @@ pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
 fn check_images(own: &Image, rules: &ImageRules, program: &ProgramSpec) -> Result<(), FilesError> {
     own.check(rules)?;
     let further = &program.further;
-    further.iter().try_for_each(|spec| spec.rules.check_start(&spec.image, &program.rules()))?;
+    further
+        .iter()
+        .try_for_each(|spec| spec.image.check_as_further(&spec.rules, &program.rules()))?;
     if program.rules().has_own_network() {
         return Ok(());
     }
@@ -79,7 +80,7 @@ mod tests {
     fn an_archive_may_lie_beside_the_files_but_not_among_them() {
         let root = RootArchive {
             path: "/srv/shop.tar".into(),
-            id: quorate_host::program::RootId::Flat(quorate_types::Digest::ZERO),
+            id: quorate_version::RootId::Flat(quorate_types::Digest::ZERO),
         };
         let is_apart = |files| check_apart(Some(&root), Some(Path::new(files))).is_ok();
         assert_eq!(["/srv/shop", "/srv"].map(is_apart), [true, false]);

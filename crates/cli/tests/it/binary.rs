@@ -95,7 +95,7 @@ impl User {
 
     /// Gives a cluster that has never started an edition that `init` no longer offers.
     pub(crate) fn lower_edition(&self, cluster: &str, edition: u8) {
-        let newest = format!("edition-{}", quorate_host::program::Profile::NEWEST.edition);
+        let newest = format!("edition-{}", quorate_version::Profile::NEWEST.edition);
         for member in std::fs::read_dir(self.path(cluster)).unwrap() {
             let path = member.unwrap().path().join("quorate.toml");
             let Ok(config) = std::fs::read_to_string(&path) else { continue };

@@ -371,7 +371,7 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart_long() {
         members.agree("add --member cluster/r4/member.toml");
         let join = format!("join {url} --policy {POLICY} --dir cluster/r4");
         members.run_with(&join, &PROGRAM[2..]).fails(2, "first-version-differs");
-        let can_fetch = machine::offers(quorate_host::program::Mechanism::Namespaces);
+        let can_fetch = machine::offers(quorate_version::Mechanism::Namespaces);
         members.join(4, if can_fetch { &[] } else { &PROGRAM });
         members.wait_for_epoch(1);
         members.agree("remove r1");

@@ -1,8 +1,8 @@
 //! Finds out which mechanisms this machine offers to programs.
 
 use crate::binary::User;
-use quorate_host::program::Mechanism;
 use quorate_testing::skip_for_mechanism;
+use quorate_version::Mechanism;
 use serde_json::Value;
 use std::{env, sync::LazyLock};
 

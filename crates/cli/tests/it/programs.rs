@@ -9,8 +9,8 @@ use crate::{
     machine,
     running::{Dev, free_ports, gateway, pid, wait_for},
 };
-use quorate_host::program::Mechanism;
 use quorate_proof::SentRequest;
+use quorate_version::Mechanism;
 use rustix::process::{Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command};

@@ -8,7 +8,7 @@ use crate::{
     running::{Dev, EVENT_TIMEOUT, STORED_PORTS, free_ports_for, gateway, status_of, wait_for},
 };
 use quorate_client::{Call, Client, Options, Url, read_policy};
-use quorate_host::program::Mechanism;
+use quorate_version::Mechanism;
 use regex::{Captures, Regex};
 use serde::Deserialize;
 use serde_json::{Value, json};

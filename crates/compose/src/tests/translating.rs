@@ -266,7 +266,7 @@ proptest! {
 
 #[test]
 fn a_restart_policy_enters_the_bundle_from_edition_6_on() {
-    use quorate_host::program::RestartPolicy::{Always, No, OnFailure};
+    use quorate_version::RestartPolicy::{Always, No, OnFailure};
     let desktop = Desktop::new();
     let read = |keys: &str| desktop.read(&format!("services: {{web: {{SHOP, {keys}}}}}"));
     let plain = read("init: true").unwrap().bundle;

@@ -7,13 +7,12 @@ use quorate_gateway::SandboxStatus;
 use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
-    program::{
-        Allowance, FurtherImage, FurtherInputs, Profile, ProgramPlan, Readiness, SandboxExceptions,
-        Saving, SecretFolders,
-    },
+    program::{FurtherInputs, ProgramPlan, Saving, SecretFolders},
 };
 use quorate_proof::RequestRules;
+use quorate_sandbox::{Allowance, SandboxExceptions};
 use quorate_types::Digest;
+use quorate_version::{FurtherImage, Profile, Readiness};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -54,7 +53,7 @@ pub struct InstanceTable {
     /// What the first version replaces in response bodies: tables with `route`, `text` or `json`,
     /// and `with`, as for `--replace-text` and `--replace-json`. Fixed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub replace: Vec<quorate_host::BodyRule>,
+    pub replace: Vec<quorate_version::BodyRule>,
     /// The routes whose reads a second instance answers without ordering (`docs/tasks/reads.md`):
     /// paths, which may end with `*`. They must change nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -454,7 +453,7 @@ fn check_routes(file: &ConfigFile) -> Result<(), ConfigError> {
         let checked = if is_ordered {
             Err("with layer 2, all reads are ordered")
         } else {
-            quorate_host::route::check(route)
+            quorate_version::route::check(route)
         };
         checked.map_err(|reason| invalid("copy.read_routes", route, reason))?;
     }
@@ -498,7 +497,7 @@ fn first_rules(table: &InstanceTable) -> Result<Profile, ConfigError> {
         let reason = "the first version has no variables; use `quorate deploy --env-file`";
         return Err(invalid("copy.env_file", file.display().to_string(), reason));
     }
-    quorate_host::BodyRules::new(&table.replace)
+    quorate_version::BodyRules::new(&table.replace)
         .map_err(|it| invalid("copy.replace", it, "the rule is invalid"))?;
     Ok(rules)
 }

@@ -25,10 +25,10 @@ use crate::{
     sequencer::SequencerConfig,
 };
 use quorate_gateway::HIDDEN_VARIABLES;
-use quorate_host::program::{DumpScript, Profile, RootId};
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
 use quorate_types::Digest;
+use quorate_version::{DumpScript, Profile, RootId};
 use std::{collections::BTreeMap, path::PathBuf};
 use toml::{Table, Value};
 

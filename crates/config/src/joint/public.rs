@@ -24,8 +24,8 @@ use crate::{
     member::{MemberFile, aggregate::EndorsedKey, parse_members},
     secrets::Secrets,
 };
-use quorate_host::program::Profile;
 use quorate_proof::GroupId;
+use quorate_version::Profile;
 use serde::{Deserialize, Serialize};
 use std::{path::Path, time::Duration};
 

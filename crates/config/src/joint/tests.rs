@@ -337,7 +337,7 @@ fn the_members_of_all_groups_get_one_fingerprint_and_prefer_their_own_gateways()
 
 #[test]
 fn a_new_gateway_waits_longer_than_its_program_may_take() {
-    let settle = Some([quorate_host::program::Mechanism::Settle].into());
+    let settle = Some([quorate_version::Mechanism::Settle].into());
     for (call_ms, mechanisms, certify_ms) in [
         (100, None, 10_000),
         (15_000, None, 20_000),

@@ -4,7 +4,7 @@
 //! its code, and its text only if that is known to quote nothing. It gets no hash that covers
 //! variables or a command line, with which it could test guesses of a password.
 
-use super::{InstanceStatus, Problem, ProgramRules, SequencerReport, Status};
+use super::{Audience, InstanceStatus, Problem, ProgramRules, SequencerReport, Status};
 
 /// What the public reads instead of a reason.
 const OPERATORS_ONLY: &str =
@@ -19,25 +19,6 @@ const HIDDEN_USERS: &str = r#"users-{"header":"","organisations":{}}"#;
 
 /// The codes whose reasons consist only of our own words, numbers and names of headers.
 const PUBLIC_REASONS: [&str; 3] = ["replay-differs", "log-needed", "log-kept"];
-
-/// The readers of a status.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Audience {
-    /// Anybody who reaches a gateway or an operations listener.
-    Public,
-    /// Anybody who reaches the gateway of a development chain that publishes its requests.
-    Developers,
-    /// The replica's user and root, at the operations listener.
-    Operators,
-}
-
-impl Audience {
-    /// Returns the readers of a gateway.
-    #[must_use]
-    pub fn of_gateway(publishes_requests: bool) -> Self {
-        if publishes_requests { Self::Developers } else { Self::Public }
-    }
-}
 
 impl Status {
     /// Removes what the audience must not see.

@@ -10,11 +10,11 @@
 //! ```
 
 use super::AgreedError;
-use crate::text::parse_digest;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_replica::checkpoints::ProgramSecret;
 use quorate_system::files::write_private;
 use quorate_types::{Digest, Sha256, plain_text};
+use quorate_version::parse_digest;
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
 const FILE: &str = "program.key";

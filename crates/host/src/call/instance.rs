@@ -16,10 +16,10 @@ use super::{
     timed::Transport,
 };
 use crate::{
-    LaterEpochs, json,
-    listener::{Listener, listeners_at},
+    LaterEpochs,
+    call::listeners::listeners_at,
     program::{
-        InstanceAddress, Notice, Pace, Program, Timeline, VersionRules,
+        InstanceAddress, Pace, Program, Timeline, VersionRules,
         people::{Head, Users},
     },
 };
@@ -32,8 +32,10 @@ use quorate_proof::{
     public_url::FORWARDED,
 };
 use quorate_replica::ticks::{self, is_tick};
+use quorate_sandbox::{Notice, listener::Listener};
 use quorate_system::locked;
 use quorate_types::{Call, Request, Response};
+use quorate_version::json;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::time::Instant;

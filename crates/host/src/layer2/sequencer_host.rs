@@ -7,9 +7,7 @@
 use crate::{
     call::instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
-        FilesError, Program, ProgramError, ProgramPlan,
-        files::room::Room,
-        report,
+        Program, ProgramError, ProgramPlan, report,
         states::{
             DumpOrder, KeptStates, NextState, PackedState, StartPoint, kept_layer::KeptLayer,
             served::ServedFiles,
@@ -27,7 +25,9 @@ use quorate_rollup::{
     port::{InstanceEvent, InstanceJob, InstanceProblem},
     units::Position,
 };
+use quorate_system::room::Room;
 use quorate_types::{Call, Digest, Index, Response, UnixMillis};
+use quorate_version::FilesError;
 use std::{io, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{

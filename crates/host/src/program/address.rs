@@ -1,10 +1,8 @@
 //! Says how to reach an instance, and looks for the address on which a starting program listens.
 
-use super::{
-    sandbox::network::Inside,
-    subnet::{Peer, Position},
-};
 use quorate_client::Endpoint;
+use quorate_sandbox::sandbox::network::inside::Inside;
+use quorate_version::subnet::{Peer, Position};
 use std::{
     fmt,
     io::{self, ErrorKind},
@@ -134,7 +132,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_fallback_is_chosen_only_if_the_preferred_address_stays_closed() {
-        let claim = crate::program::Port::claim().unwrap();
+        let claim = quorate_sandbox::Port::claim().unwrap();
         let hosts = ["127.0.0.1", "127.0.0.2"].map(|host| format!("{host}:{}", claim.number()));
         let candidates = hosts.iter().map(|host| Endpoint::parse(host).unwrap().into());
         let mut search = AddressSearch::new(candidates.collect());

@@ -1,7 +1,8 @@
 //! The reasons why a program does not run.
 
-use super::{FilesError, Mechanism, MissingPorts, rules::profile::AGREED_DESCRIPTORS};
 use crate::agreed::AgreedError;
+use quorate_sandbox::MissingPorts;
+use quorate_version::{FilesError, Mechanism, rules::profile::AGREED_DESCRIPTORS};
 use std::time::Duration;
 use thiserror::Error;
 

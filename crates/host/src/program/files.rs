@@ -1,257 +1,44 @@
 //! The program's private folder, which is recreated for each start.
-//!
-//! ```text
-//! HOME/work/        its working directory, with a copy of its files
-//! HOME/home/        its `$HOME`
-//! HOME/tmp/         its `$TMPDIR`
-//! HOME/spare/       an outdated `work` and `home`, whose files the next start reuses
-//! HOME/stamps, shipped-hashes   what is known about the files with which it started
-//! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
-//! HOME/private/changes/   for an image instead: what it has written outside its volumes
-//! HOME/with/NAME/   the same for a further image
-//! HOME/agreed/      the modules for agreed time and randomness; read-only
-//! HOME/output.log   its latest output; written by the replica
-//! HOME/output.exec.log   that of the last command of `quorate exec`
-//! HOME/emptied-at   when an erasure last emptied that output
-//! HOME/opened       the machine's files that it uses; written by the tracer
-//! HOME/lock         locked by the guard while any of its processes runs
-//! ```
+//! `quorate_version::layout` names its parts.
 
 mod copying;
 pub(super) mod entries;
 pub(super) mod file_times;
 mod local;
-pub(super) mod lookup;
 pub(crate) mod reserve;
-pub(crate) mod room;
 mod unlocked;
 
 pub(crate) use copying::{Holes, hole_bytes, mirror, write_sparsely};
 pub(crate) use entries::{
-    copy_all, copy_entry, copy_entry_with, hash_entry, hash_file, is_same, list_entries,
-    list_files, remove, sync_all,
+    copy_all, copy_entry, copy_entry_with, hash_entry, is_same, list_entries, list_files, remove,
+    sync_all,
 };
 pub(crate) use local::{has_pid_name, is_cache, is_local_name, is_pid_file, may_be_local};
 
-use crate::program::edition::Behaviour;
-use quorate_system::files::{ignore_not_found, short};
-use rustix::fs::{
-    AtFlags, CWD, FlockOperation, Mode, Timespec, Timestamps, flock, ioctl_ficlone, mkfifoat,
-    utimensat,
+use quorate_system::entries::{remove_written, restore_permissions, set_time};
+use quorate_version::{
+    FilesError,
+    error::{BYTES_MAX, FILES_MAX},
+    layout::{
+        further, is_linked, is_python, lock, log, private, spare, stamps, temporary, user_home,
+        work, writable,
+    },
 };
+use rustix::fs::{FlockOperation, flock, ioctl_ficlone};
 use std::{
-    fs::{self, File, Metadata, Permissions},
+    fs::{self, File, Metadata},
     io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
+    os::unix::fs::{MetadataExt as _, symlink},
     path::{Path, PathBuf},
     thread::sleep,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime},
 };
-use thiserror::Error;
-
-/// The folder of compiled files that Python creates on each machine.
-pub(crate) const PYTHON_CACHE: &str = "__pycache__";
-
-/// The folders of a program that belong to its state.
-pub(crate) const ROOTS: [&str; 2] = ["work", "home"];
-
-/// The file beside a `work` folder that holds each installed file's content id.
-pub(crate) const STAMPS_FILE: &str = "stamps";
-
-/// The most files and folders in a program's folder that its operator did not name.
-const FILES_MAX: usize = 20_000;
-
-/// The most bytes in such a folder.
-const BYTES_MAX: u64 = 1 << 30;
 
 /// How long the previous run of the program may take to exit.
 const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Large folders that programs only read. They are linked instead of copied.
-pub(super) const LINKED: [&str; 2] = ["node_modules", ".git"];
-
-/// The file that marks a Python virtual environment.
-pub(super) const VENV_MARKER: &str = "pyvenv.cfg";
-
 /// The file that marks a replica's folder, which holds its keys.
 const REPLICA_MARKER: &str = "quorate.toml";
-
-/// The reason why a program's folder cannot be prepared.
-#[derive(Clone, Debug, Eq, Error, PartialEq)]
-pub enum FilesError {
-    /// A file operation failed.
-    #[error("{}: {reason}", path.display())]
-    System {
-        /// The file or folder.
-        path: PathBuf,
-        /// The operating system's error.
-        reason: String,
-    },
-    /// A file operation failed, because the disk or a quota is full.
-    #[error("{}: {reason}", path.display())]
-    Full {
-        /// The file or folder.
-        path: PathBuf,
-        /// The operating system's error.
-        reason: String,
-    },
-    /// The program's files exceed the limits for copying.
-    #[error(
-        "{} holds more than {FILES_MAX} files or {} MiB, which is too much to copy unless --files \
-         names it",
-        .0.display(),
-        BYTES_MAX >> 20
-    )]
-    TooLarge(PathBuf),
-    /// An archive cannot serve as a root.
-    #[error("the root {}: {reason}", path.display())]
-    Root {
-        /// The archive.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// A file or a folder cannot serve as a container image.
-    #[error("the image {}: {reason}", path.display())]
-    Image {
-        /// The file or folder.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// A file cannot supply the program's variables.
-    #[error("the variables in {}: {reason}", path.display())]
-    EnvFile {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// A file cannot supply the settings of a Compose file's services.
-    #[error("the services' settings in {}: {reason}", path.display())]
-    Bundle {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// A file cannot serve as a dump script.
-    #[error("the dump script {}: {reason}", path.display())]
-    Script {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// A version's options do not fit its image, or the running version.
-    #[error("{0}")]
-    Options(String),
-    /// The previous run of the program does not exit.
-    #[error("the previous program in {} is still running", .0.display())]
-    Busy(PathBuf),
-}
-
-impl FilesError {
-    /// A stable code that `quorate explain` knows.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::System { .. } => "program-files",
-            Self::Full { .. } => "disk-full",
-            Self::TooLarge(_) => "program-files-too-large",
-            Self::Root { .. } => "program-root",
-            Self::Image { .. } => "program-image",
-            Self::EnvFile { .. } => "program-env-file",
-            Self::Bundle { .. } => "program-bundle",
-            Self::Script { .. } => "dump-script",
-            Self::Options(_) => "program-options",
-            Self::Busy(_) => "program-busy",
-        }
-    }
-
-    /// Returns a function that adds this path to an I/O error, unless it has its own.
-    pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
-        let path = path.to_owned();
-        move |error| {
-            error.downcast().unwrap_or_else(|error: io::Error| {
-                let path = path.clone();
-                let reason = error.to_string();
-                match error.kind() {
-                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                        Self::Full { path, reason }
-                    }
-                    _ => Self::System { path, reason },
-                }
-            })
-        }
-    }
-}
-
-pub(super) fn work(home: &Path) -> PathBuf {
-    home.join("work")
-}
-
-pub(super) fn user_home(home: &Path) -> PathBuf {
-    home.join("home")
-}
-
-pub(super) fn temporary(home: &Path) -> PathBuf {
-    home.join("tmp")
-}
-
-pub(super) fn private(home: &Path) -> PathBuf {
-    home.join("private")
-}
-
-pub(super) fn changes(home: &Path) -> PathBuf {
-    private(home).join("changes")
-}
-
-/// Returns the folder that the kernel needs for one mount of an image's overlay.
-pub(super) fn overlay(home: &Path) -> PathBuf {
-    private(home).join("overlay")
-}
-
-pub(super) fn agreed(home: &Path) -> PathBuf {
-    home.join("agreed")
-}
-
-pub(super) fn further(home: &Path) -> PathBuf {
-    home.join("with")
-}
-
-pub(super) fn log(home: &Path) -> PathBuf {
-    home.join("output.log")
-}
-
-pub(super) fn further_log(home: &Path, name: &str) -> PathBuf {
-    home.join(format!("output-{name}.log"))
-}
-
-pub(super) fn one_off_log(home: &Path) -> PathBuf {
-    home.join("output.exec.log")
-}
-
-pub(super) fn opened(home: &Path) -> PathBuf {
-    home.join("opened")
-}
-
-pub(super) fn spare(home: &Path) -> PathBuf {
-    home.join("spare")
-}
-
-pub(super) fn stamps(home: &Path) -> PathBuf {
-    home.join(STAMPS_FILE)
-}
-
-pub(super) fn lock(home: &Path) -> PathBuf {
-    home.join("lock")
-}
-
-/// Returns the folders that the program may write to.
-pub(super) fn writable(home: &Path) -> [PathBuf; 3] {
-    [work(home), user_home(home), temporary(home)]
-}
 
 /// Recreates the folder with a copy of `files`. If `time` is given, it becomes their modification
 /// time. Their original times differ between replicas, and would show in responses.
@@ -310,19 +97,6 @@ pub(crate) fn can_clone(home: &Path) -> bool {
     files.is_some_and(|(to, from)| ioctl_ficlone(to, from).is_ok())
 }
 
-/// Removes a folder in which a program may have changed permissions, if it exists.
-pub fn remove_written(folder: &Path) -> io::Result<()> {
-    remove_all(folder).or_else(|_| {
-        restore_folder_permissions(folder);
-        remove_all(folder)
-    })
-}
-
-/// Removes a folder with everything in it, if it exists.
-pub(crate) fn remove_all(folder: &Path) -> io::Result<()> {
-    ignore_not_found(fs::remove_dir_all(folder))
-}
-
 /// Waits until the previous run has exited. The guard of a killed replica needs a moment.
 pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
     restore_permissions(home, 0o700);
@@ -352,32 +126,6 @@ pub(super) fn wait_for_guard(home: &Path) -> Result<(), FilesError> {
         sleep(Duration::from_millis(20));
     }
     Ok(())
-}
-
-/// Restores the owner's permissions. A program that removed them could never start again.
-pub(super) fn restore_permissions(path: &Path, required: u32) {
-    let Ok(path) = short(path) else { return };
-    let metadata = path.symlink_metadata().ok().filter(|it| !it.is_symlink());
-    let mode = metadata.map(|it| it.permissions().mode());
-    if let Some(mode) = mode.filter(|mode| mode & required != required) {
-        // If this fails, the next operation on the path reports the error.
-        let _ = fs::set_permissions(path, Permissions::from_mode(mode | required));
-    }
-}
-
-/// Restores the owner's permissions for a folder and all folders below it.
-pub(super) fn restore_folder_permissions(folder: &Path) {
-    // A program may have put a link there.
-    if short(folder).and_then(fs::symlink_metadata).is_ok_and(|found| found.is_symlink()) {
-        return;
-    }
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        restore_permissions(&folder, 0o700);
-        let entries = short(&folder).and_then(fs::read_dir).into_iter().flatten().flatten();
-        let inner = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        folders.extend(inner.map(|entry| folder.join(entry.file_name())));
-    }
 }
 
 /// Copies a folder into an existing one. Large read-only folders are linked. Replicas' folders are
@@ -460,7 +208,7 @@ pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
 
 /// Refuses a copy that would only fill the disk.
 fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    let free = room::Room::of(folder).bytes;
+    let free = quorate_system::room::Room::of(folder).bytes;
     if free < bytes {
         let needed = bytes >> 20;
         let free = free >> 20;
@@ -470,12 +218,6 @@ fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
     }
     Ok(())
-}
-
-/// Returns whether a folder is linked instead of copied.
-pub(super) fn is_linked(folder: &Path) -> bool {
-    folder.file_name().is_some_and(|name| LINKED.iter().any(|linked| name == *linked))
-        || folder.join(VENV_MARKER).exists()
 }
 
 /// Copies a link.
@@ -505,42 +247,11 @@ pub(super) fn find_outward_link(folder: &Path) -> Result<Option<PathBuf>, FilesE
     Ok(entries.into_iter().find(leads_out).map(|(name, _metadata)| name))
 }
 
-/// Returns whether this is Python source. Before edition 4 it keeps its real time, which Python
-/// compares with the time in the compiled file.
-pub(super) fn is_python(path: &Path) -> bool {
-    path.extension().is_some_and(|it| it == "py")
-}
-
-impl Behaviour {
-    /// Whether a file keeps its real time, which Python compares with that in a compiled file.
-    pub(crate) fn keeps_real_time(self, path: &Path) -> bool {
-        !self.dates_python && is_python(path)
-    }
-}
-
-/// Creates a named pipe that only its owner may use.
-pub(super) fn make_pipe(path: &Path) -> io::Result<()> {
-    Ok(mkfifoat(CWD, &*short(path)?, Mode::RUSR | Mode::WUSR)?)
-}
-
-/// Sets a file's modification time, from which servers derive its `ETag`.
-pub(super) fn set_time(path: &Path, time: SystemTime) -> io::Result<()> {
-    let time = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let seconds = i64::try_from(time.as_secs()).map_err(io::Error::other)?;
-    set_exact_time(path, (seconds, time.subsec_nanos().into()))
-}
-
-/// Like [`set_time`], with seconds and nanoseconds. The time may be before 1970.
-pub(super) fn set_exact_time(path: &Path, (tv_sec, tv_nsec): (i64, i64)) -> io::Result<()> {
-    let time = Timespec { tv_sec, tv_nsec };
-    // Both times are set, because inotify reports a change of one alone as a write.
-    let times = Timestamps { last_access: time, last_modification: time };
-    Ok(utimensat(CWD, &*short(path)?, &times, AtFlags::SYMLINK_NOFOLLOW)?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
     fn each_start_gets_a_fresh_copy_of_the_files() {

@@ -7,12 +7,12 @@
 //! The instance adds files, and the sender deletes them. A replay adds them again, so they must be
 //! durable only before a switch.
 
-use super::FilesError;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
 use quorate_replica::mail::MailId;
 use quorate_system::files::ignore_not_found;
 use quorate_types::Index;
+use quorate_version::FilesError;
 use std::{
     fs::{self, DirBuilder, File},
     io,

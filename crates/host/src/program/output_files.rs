@@ -1,6 +1,7 @@
 //! Lists the files with an instance's output.
 
-use super::{ProgramPlan, files, states::running_rules};
+use super::{ProgramPlan, states::running_rules};
+use quorate_version::layout;
 use std::path::PathBuf;
 
 /// The name of a program that has no host name.
@@ -20,11 +21,11 @@ impl OutputFiles {
     #[must_use]
     pub fn of(plan: &ProgramPlan) -> Self {
         let subnet = running_rules(plan).subnet();
-        let own = (subnet.program.unwrap_or(OWN_NAME.to_owned()), files::log(&plan.home));
-        let with_log = |name: String| (name.clone(), files::further_log(&plan.home, &name));
+        let own = (subnet.program.unwrap_or(OWN_NAME.to_owned()), layout::log(&plan.home));
+        let with_log = |name: String| (name.clone(), layout::further_log(&plan.home, &name));
         Self {
             of_images: subnet.further.into_iter().map(with_log).chain([own]).collect(),
-            of_one_off: files::one_off_log(&plan.home),
+            of_one_off: layout::one_off_log(&plan.home),
         }
     }
 }

@@ -17,10 +17,6 @@ mod cookies;
 
 pub(crate) use cookies::CookieTable;
 
-use crate::{
-    program::{UserRules, edition::Behaviour, rules::users::parse_key},
-    route,
-};
 use quorate_proof::{
     PublicUrl,
     client_signature::signed_components,
@@ -31,6 +27,7 @@ use quorate_proof::{
 };
 use quorate_replica::{outbox::OutboxRequest, reads::is_start_probe};
 use quorate_types::{Index, PublicKey, Request, Response};
+use quorate_version::{Behaviour, UserRules, route, rules::users::parse_key};
 use std::{borrow::Cow, collections::HashMap};
 
 /// The person as whom the doctor calls, unless a request names another.

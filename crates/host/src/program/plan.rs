@@ -1,16 +1,13 @@
 //! Says which program to run, and how.
 
-pub(super) mod readiness;
-
-use super::{
-    DumpRules, Mechanism, NoticeBoard, OneOff, Profile, ProgramCommand,
-    exceptions::{Author, SandboxExceptions},
-    files::file_times::{DatingRules, FileTimes},
+use super::files::file_times::{DatingRules, FileTimes};
+use crate::agreed::AgreedValues;
+use quorate_sandbox::{Author, NoticeBoard, SandboxExceptions};
+use quorate_types::Index;
+use quorate_version::{
+    Behaviour, DumpRules, Mechanism, OneOff, Profile, ProgramCommand, Readiness,
     rules::mechanism::AGREED_HOME,
 };
-use crate::{agreed::AgreedValues, program::edition::Behaviour};
-use quorate_types::Index;
-use readiness::Readiness;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},

@@ -1,13 +1,13 @@
 //! Tells operators under which rules a version runs, and what its checkpoints may lose.
 
 use super::{
-    Profile,
-    notices::Notices,
     states::KeptStates,
     versions::{NOTICES_FILE, ProgramVersions},
 };
 use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
+use quorate_sandbox::notices::Notices;
 use quorate_types::Digest;
+use quorate_version::Profile;
 use std::fs;
 use tracing::warn;
 
@@ -24,7 +24,7 @@ const OLD_RULES_REASON: &str =
 
 const OLD_EDITION: &str = "program-old-edition";
 /// The worst fault of each older edition.
-const OLD_EDITION_REASONS: [&str; super::edition::NEWEST as usize] = [
+const OLD_EDITION_REASONS: [&str; quorate_version::edition::NEWEST as usize] = [
     "Python and Node scripts that the program starts can repeat their random values",
     "one GET that times out can keep the program from ever restarting",
     "checkpoints lose files named *.pid, and can keep a failed save",

@@ -12,7 +12,7 @@ pub(super) mod output;
 mod own_state;
 mod part;
 mod port_watch;
-mod reachable;
+pub(crate) mod reachable;
 mod restarts;
 mod running_part;
 mod scripts;
@@ -28,13 +28,10 @@ pub(crate) use timeline::{ClockView, Pace, Timeline};
 pub(crate) use version_rules::VersionRules;
 
 use super::{
-    FilesError, InstanceAddress, Mechanism, Notice, Profile, ProgramError, ProgramPlan, UserRules,
+    InstanceAddress, ProgramError, ProgramPlan,
     address::AddressSearch,
-    files::{self, file_times::FileTimes},
-    messages::GuardMessage,
+    files::file_times::FileTimes,
     people::Users,
-    rules::mechanism::AGREED_PORT,
-    sandbox::stop::Stopped,
     versions::{
         ProgramVersions,
         image::{
@@ -45,12 +42,19 @@ use super::{
         },
     },
 };
-use crate::agreed::{self, AgreedValues};
+use crate::{
+    agreed::{self, AgreedValues},
+    program::confinement::machine,
+};
 use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart};
+use quorate_sandbox::{Notice, messages::GuardMessage, sandbox::stop::Stopped};
 use quorate_system::blocking;
 use quorate_types::{Digest, UnixMillis};
+use quorate_version::{
+    FilesError, Mechanism, Profile, UserRules, layout, rules::mechanism::AGREED_PORT,
+};
 use restarts::Restartable;
 use running_part::RunningPart;
 use settling::Settler;
@@ -87,9 +91,9 @@ impl ProgramPlan {
         let (rules, _line) = Profile::split(&self.command).map_err(|error| {
             ProgramError::Start { command: self.command.to_string(), reason: error.to_string() }
         })?;
-        rules.check_mechanisms()?;
+        machine::check_mechanisms(&rules)?;
         if rules.has(Mechanism::Offline) && !self.behaviour().has_own_network {
-            Mechanism::Offline.check()?;
+            machine::check_mechanism(Mechanism::Offline)?;
         }
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
@@ -97,7 +101,7 @@ impl ProgramPlan {
         store.add_configured_inputs(self)?;
         let inputs = store.prepare_inputs(&self.command)?;
         self.create_folder(self.start_time())?;
-        rules.check_folder(&self.home)?;
+        machine::check_folder(&rules, &self.home)?;
         if let Some(bundle) = &inputs.bundle {
             let program = rules.subnet().program;
             shared::take_over(&self.home, bundle, program.as_deref(), self.start_time())?;
@@ -384,7 +388,7 @@ impl Program {
         }
         self.allow_exits();
         if self.plan.rules().image.is_some() {
-            ProgramVersions::beside(&self.plan.home).note_overlay();
+            machine::note_overlay(&ProgramVersions::beside(&self.plan.home));
         }
         info!(at = %address, "the service's program runs");
         let guard = self.guard_id().filter(|_guard| self.wiring.is_on_machine());
@@ -484,7 +488,7 @@ impl Program {
         if std::mem::replace(&mut running.is_reading, is_reading) != is_reading
             && !running.own.is_traced
         {
-            agreed::set_counting(&files::temporary(&self.plan.home), !is_reading);
+            agreed::set_counting(&layout::temporary(&self.plan.home), !is_reading);
         }
         let message = if is_reading { GuardMessage::BeginReads } else { GuardMessage::Begin };
         self.tell_tracers(message(seed, time)).await;

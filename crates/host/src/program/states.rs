@@ -85,12 +85,10 @@ pub use start::{LastSwitch, running_rules};
 pub(crate) use switch::{DumpOrder, NextState};
 
 use super::{
-    FilesError,
     files::{Holes, remove, sync_all},
     store_folder::StoreFolder,
     versions::ProgramVersions,
 };
-use crate::{program::edition::Behaviour, text::parse_digest};
 use kept_layer::KeptLayer;
 use manifest::{Form, Manifest, read_manifest, write_manifest};
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
@@ -100,6 +98,7 @@ use quorate_system::{
     locked,
 };
 use quorate_types::{Digest, Index, Wire as _};
+use quorate_version::{Behaviour, FilesError, parse_digest};
 use retire::lock_folder;
 use std::{
     collections::BTreeMap,

@@ -7,15 +7,14 @@
 //!
 //! Damaged files may be the last copy of something, so only operators delete them.
 
-use super::{
-    FilesError,
-    files::{self, remove, sync_all},
-};
+use super::files::{remove, sync_all};
 use quorate_gateway::ProgramWarning;
 use quorate_system::{
+    entries,
     files::{ignore_not_found, make_folder, rename, sync_parent},
     locked,
 };
+use quorate_version::FilesError;
 use rustix::{
     fs::{CWD, RenameFlags, renameat_with},
     io::Errno,
@@ -40,7 +39,7 @@ const UNFINISHED_SUFFIX: &str = ".unfinished";
 const DAMAGED_PREFIX: &str = "damaged-";
 
 #[derive(Clone, Debug)]
-pub(super) struct StoreFolder(PathBuf);
+pub(crate) struct StoreFolder(PathBuf);
 
 impl StoreFolder {
     /// Returns the store next to a program's private folder.
@@ -61,13 +60,13 @@ impl StoreFolder {
     pub(super) fn unfinished_folder(&self) -> io::Result<PathBuf> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let folder = self.0.join(format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed)));
-        files::remove_written(&folder).and(Ok(folder))
+        entries::remove_written(&folder).and(Ok(folder))
     }
 
     /// Removes a folder, if it exists, so that a kill leaves no part of it under its name.
     pub(super) fn remove_at_once(&self, folder: &Path) -> io::Result<()> {
         let moved = self.unfinished_folder()?;
-        ignore_not_found(fs::rename(folder, &moved)).and_then(|()| files::remove_written(&moved))
+        ignore_not_found(fs::rename(folder, &moved)).and_then(|()| entries::remove_written(&moved))
     }
 
     /// Removes the partial versions and states that a crash left.
@@ -77,7 +76,7 @@ impl StoreFolder {
         };
         for name in self.names().filter(is_unfinished) {
             let path = self.0.join(name);
-            if let Err(error) = fs::remove_file(&path).or_else(|_| files::remove_written(&path)) {
+            if let Err(error) = fs::remove_file(&path).or_else(|_| entries::remove_written(&path)) {
                 warn!(?path, %error, code = "program-files", "a leftover was not deleted");
             }
         }
@@ -110,13 +109,13 @@ impl StoreFolder {
     /// Puts an unfinished folder in the place of another, which it removes.
     pub(super) fn replace(&self, path: &Path, new: &Path) -> io::Result<()> {
         match renameat_with(CWD, new, CWD, path, RenameFlags::EXCHANGE) {
-            Ok(()) => sync_parent(path).and_then(|()| files::remove_written(new)),
+            Ok(()) => sync_parent(path).and_then(|()| entries::remove_written(new)),
             // On such a file system, a kill between two renames leaves neither folder.
             Err(Errno::INVAL | Errno::NOSYS) => {
                 let old = self.unfinished_folder()?;
                 rename(path, &old)?;
                 rename(new, path)?;
-                files::remove_written(&old)
+                entries::remove_written(&old)
             }
             Err(error) => Err(error.into()),
         }

@@ -5,9 +5,7 @@
 
 use super::{
     ProgramPlan,
-    files::{self, hash_file},
     plan::SystemWatch,
-    sandbox::{Sandbox, access::AccessList},
     versions::{
         ProgramVersions,
         system_record::{RECORD_FILE, Sighting, SystemRecord},
@@ -15,11 +13,14 @@ use super::{
 };
 use quorate_gateway::ProgramWarning;
 use quorate_replica::instance::FIRST_INDEX;
+use quorate_sandbox::sandbox::access::AccessList;
 use quorate_system::{
+    entries::hash_file,
     files::{ignore_not_found, write},
     locked,
 };
 use quorate_types::{Digest, Wire as _};
+use quorate_version::layout;
 use std::{
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
@@ -84,7 +85,9 @@ impl Machine {
             return Some(last);
         }
         let real = fs::canonicalize(path).ok()?;
-        let access = self.access.get_or_init(|| Sandbox::access(&self.plan).unwrap_or_default());
+        let access = self
+            .access
+            .get_or_init(|| crate::program::confinement::access_of(&self.plan).unwrap_or_default());
         let is_stored =
             metadata.is_file() && !real.starts_with("/proc") && !real.starts_with("/sys");
         if !is_stored || !access.shows(&real) {
@@ -105,7 +108,7 @@ impl Machine {
 impl SystemWatch {
     /// Starts the thread, which ends when the result is dropped.
     pub(super) fn start(&self, plan: &ProgramPlan) -> io::Result<Sender<()>> {
-        let path = files::opened(&plan.home);
+        let path = layout::opened(&plan.home);
         ignore_not_found(fs::remove_file(&path))?;
         let report = File::create_new(path)?;
         let (running, ended) = channel();

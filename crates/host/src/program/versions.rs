@@ -42,34 +42,37 @@
 
 mod again;
 mod backup;
-pub(super) mod bundle;
+pub(crate) mod bundles;
 mod commands;
 mod damage;
-pub(super) mod env_file;
+pub(crate) mod dump_scripts;
 mod first;
 pub(super) mod image;
 mod inputs;
 pub(super) mod linked;
 mod one_off;
 mod pieces;
+mod replaced_roots;
 mod rollback;
-pub(super) mod root;
 mod rules;
-pub(super) mod scripts;
+mod stored_roots;
 pub(super) mod system_record;
+#[cfg(test)]
+pub(crate) mod tests;
 mod untrusted;
 mod unused;
+pub(crate) mod variables;
 
 pub use first::{UNKNOWN_FIRST, VersionHashes};
 pub use image::shipped::check_files_of_image;
 pub(super) use inputs::PreparedInputs;
 pub use pieces::{IncomingPiece, OpenPiece};
-pub use root::stored::StoredRoots;
 pub use rules::Hints;
+pub use stored_roots::StoredRoots;
 pub use unused::StoreLock;
 
 use super::{
-    FilesError, Profile, ProgramPlan, Readiness, Saving,
+    ProgramPlan, Saving,
     files::{copy_files, hash_entry, list_entries, remove, sync_all},
     plan::SystemWatch,
     store_folder::StoreFolder,
@@ -78,6 +81,7 @@ use linked::LinkedFiles;
 use quorate_proof::sha256;
 use quorate_system::files::{make_folder, rename, write};
 use quorate_types::{Digest, Index};
+use quorate_version::{FilesError, Profile, Readiness};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     fs, io,

@@ -7,14 +7,14 @@
 use super::read_batch::{Answers, answer_all};
 use crate::{
     CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
-    program::{Mechanism, Program, ProgramPlan, remove_written},
-    route,
+    program::{Program, ProgramPlan},
     status::first_instance::{FirstInstance, Start},
 };
 use quorate_ledger::Disk;
 use quorate_replica::{instance::CallLog as _, reads::SLOW_CALL};
-use quorate_system::locked;
+use quorate_system::{entries::remove_written, locked};
 use quorate_types::{Call, Index};
+use quorate_version::{Mechanism, route};
 use std::{
     convert::Infallible,
     io,

@@ -7,9 +7,10 @@ use super::{
 };
 use crate::program::{
     Listing, Overlay, OwnFile, ProgramPlan,
-    files::{ROOTS, has_pid_name, is_cache},
+    files::{has_pid_name, is_cache},
 };
 use quorate_types::Digest;
+use quorate_version::layout::ROOTS;
 use std::{
     collections::BTreeSet,
     fs,

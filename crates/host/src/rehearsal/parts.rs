@@ -14,7 +14,7 @@ use super::{
 use crate::{
     CallHistory, CallRules, FAILURES_OF_OUTAGE, InstanceMetrics,
     program::{
-        Profile, ProgramPlan,
+        ProgramPlan,
         states::{ScratchFiles, StartPoint},
         versions::ProgramVersions,
     },
@@ -23,6 +23,7 @@ use quorate_ledger::Disk;
 use quorate_replica::{answers::is_unanswered, instance::CallLog as _};
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::Profile;
 use std::{fs, pin::pin, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
@@ -115,7 +116,7 @@ impl<D: Disk> RehearsalParts<D> {
         if !rules.iter().all(Profile::can_be_sealed) {
             return Ok(Verdict::Exempt(NOT_SEALED.to_owned()));
         }
-        if let Some(reason) = rules.iter().find_map(Profile::why_not_sealed) {
+        if let Some(reason) = rules.iter().find_map(crate::program::machine::why_not_sealed) {
             return Err(reason);
         }
         change.since = last.next.0;

@@ -11,8 +11,7 @@ use crate::{
     CallHistory, CallRules, DiskMargin, PAUSE_MAX, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     call::instance::SLOW_TIMEOUT_FACTOR,
     program::{
-        Notice, OUTSIDE_CALL, Program, ProgramError, ProgramPlan, ScriptFailure,
-        sandbox::{NOT_CONFINED, stop::Stopped},
+        Program, ProgramError, ProgramPlan, ScriptFailure,
         states::{ScratchFiles, StartPoint},
         versions::ProgramVersions,
     },
@@ -22,6 +21,10 @@ use crate::{
 use quorate_gateway::Audience;
 use quorate_ledger::Disk;
 use quorate_proof::sha256;
+use quorate_sandbox::{
+    Notice, OUTSIDE_CALL,
+    sandbox::{guard::NOT_CONFINED, stop::Stopped},
+};
 use quorate_types::{Call, Digest, Exchange, Index, Request, Response, UnixMillis};
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};

@@ -8,7 +8,7 @@ use super::{
     routes::{parent_of, prefix_of},
     words::Word,
 };
-use crate::program::quote_for_shell;
+use quorate_version::quote_for_shell;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -135,7 +135,7 @@ impl Fault {
             Sign::Files(folders) => Some(format!(
                 "Deploy the running version with `--edition {}{}`, which keeps those files. If that \
                  is no folder, or has code, let the program write to a volume instead",
-                crate::program::Profile::NEWEST.edition,
+                quorate_version::Profile::NEWEST.edition,
                 String::from_iter(folders.iter().map(option))
             )),
         }

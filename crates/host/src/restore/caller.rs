@@ -4,12 +4,11 @@ use super::{history::CallHistory, kind::InstanceKind};
 use crate::{
     call::instance::{NoAnswer, SLOW_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{Unbatcher, batch_answers::BatchAnswers, finish_entry},
-    program::files::room::Room,
     status::{full_disk::is_server_error, metrics::InstanceMetrics, state_loss::StateLoss},
 };
 use quorate_ledger::Disk;
 use quorate_replica::instance::{CallFailure, CallLog as _, InstanceTracker};
-use quorate_system::locked;
+use quorate_system::{locked, room::Room};
 use quorate_types::{Call, Response};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;

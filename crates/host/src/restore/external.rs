@@ -1,15 +1,10 @@
 //! Restores an instance that its operator runs, and notices when another process has replaced it.
 
 use super::{history::CallHistory, reset::ResetMethod, snapshots::InstanceSnapshots};
-use crate::{
-    call::instance::ServiceInstance,
-    layer2::Unbatcher,
-    listener::Listener,
-    program::{Notice, NoticeBoard},
-    status::state_loss::StateLoss,
-};
+use crate::{call::instance::ServiceInstance, layer2::Unbatcher, status::state_loss::StateLoss};
 use quorate_ledger::Disk;
 use quorate_replica::instance::{CallLog as _, FIRST_INDEX, InstanceTracker, ReplayOrigin};
+use quorate_sandbox::{Notice, NoticeBoard, listener::Listener};
 use quorate_types::Index;
 
 /// An instance that this replica does not run itself.

@@ -6,16 +6,14 @@
 //! point, so it has the right state whenever it does start.
 
 use super::{checkpoint_rule::Electorate, history::CallHistory, version_schedule::VersionSchedule};
-use crate::program::InstanceAddress;
 use crate::{
     call::instance::ServiceInstance,
     layer2::Unbatcher,
     program::{
-        FilesError, MailSpool, Mechanism, Program, ProgramError, ProgramPlan,
+        InstanceAddress, MailSpool, Program, ProgramError, ProgramPlan,
         files::{can_clone, reserve},
         states::{StartPoint, StrandedFiles, served::ServedFiles},
     },
-    route,
     status::{
         dump_status::FailedDump,
         metrics::{InstanceMetrics, InstanceProblem},
@@ -30,6 +28,7 @@ use quorate_replica::{
     ticks::is_tick,
 };
 use quorate_types::{Call, Index, Request, Response};
+use quorate_version::{FilesError, Mechanism, route};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,

@@ -1,11 +1,11 @@
 //! Runs a program with checkpoints for a tool, without a replica.
 
 use super::checkpoint_rule::{CheckpointRule, CheckpointVote};
-use crate::program::InstanceAddress;
 use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
     program::{
-        Author, FilesError, Program, ProgramPlan,
+        InstanceAddress, Program, ProgramPlan,
+        confinement::machine,
         states::{KeptStates, NextState, OpenState, StartPoint, StateFile, kept_layer::KeptLayer},
         versions::ProgramVersions,
     },
@@ -14,7 +14,9 @@ use crate::{
 };
 use quorate_proof::Policy;
 use quorate_rollup::units::Position;
+use quorate_sandbox::Author;
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::FilesError;
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// A program, with a store of its own beside its folder.
@@ -276,7 +278,7 @@ impl ReplayProgram {
     /// Keeps the program from every other process, if its version can do without them.
     pub fn seal(&mut self) {
         let rules = self.states.versions().rules_of(&self.start.version).unwrap_or_default();
-        if rules.can_be_sealed() && rules.why_not_sealed().is_none() {
+        if rules.can_be_sealed() && machine::why_not_sealed(&rules).is_none() {
             self.plan.author = Author::Rehearser;
         }
     }

@@ -12,8 +12,8 @@
 //! | below 16 MiB, before or after a server error | Likewise. |
 
 use super::state_loss::StateLoss;
-use crate::program::files::room::Room;
 use quorate_gateway::ProgramWarning;
+use quorate_system::room::Room;
 use quorate_types::Response;
 use std::path::{Path, PathBuf};
 

@@ -5,13 +5,11 @@
 
 use super::run_blocking;
 use crate::{
-    program::{
-        FilesError,
-        states::{KeptStates, StartPoint},
-    },
+    program::states::{KeptStates, StartPoint},
     status::state_loss::StateLoss,
 };
 use quorate_types::Digest;
+use quorate_version::FilesError;
 use std::mem::take;
 
 /// What is known about the files in a store.

@@ -10,13 +10,12 @@
 
 use crate::{
     DiskMargin,
-    program::{
-        Profile, Program, ProgramPlan, error::quote_output, report, sandbox::stop::Stopped,
-        versions::ProgramVersions,
-    },
+    program::{Program, ProgramPlan, error::quote_output, report, versions::ProgramVersions},
     status::state_loss::StateLoss,
 };
+use quorate_sandbox::sandbox::stop::Stopped;
 use quorate_types::{Digest, UnixMillis};
+use quorate_version::Profile;
 use std::time::Duration;
 use tracing::warn;
 

@@ -5,8 +5,9 @@ use crate::{
     tokens::ask,
     traced::{compile, rules_with, run},
 };
-use quorate_host::program::{Mechanism, Profile, Program, ProgramPlan};
+use quorate_host::program::{Program, ProgramPlan};
 use quorate_types::{Digest, UnixMillis};
+use quorate_version::{Mechanism, Profile};
 
 /// Raises the number of random requests, each of which makes 500 operations.
 const REQUESTS: &str = "QUORATE_FILE_REQUESTS";

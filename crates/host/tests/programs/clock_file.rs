@@ -5,8 +5,9 @@ use crate::{
     tokens::ask,
     traced::{self, compile, rules_with},
 };
-use quorate_host::program::{Mechanism, Profile, Program, ProgramPlan};
+use quorate_host::program::{Program, ProgramPlan};
 use quorate_types::Digest;
+use quorate_version::{Mechanism, Profile};
 
 /// Sends these requests to `clocks.c`. Returns the hash and the number of waits for each.
 fn run(edition: u8, mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<String>, Vec<u32>)> {

@@ -1,7 +1,9 @@
 //! Processes that their machine kills, and processes that their program kills.
 
 use crate::{block_on, site::Site, traced::rules_with};
-use quorate_host::program::{Mechanism, Profile, Program, ProgramPlan, parent_of};
+use quorate_host::program::{Program, ProgramPlan};
+use quorate_sandbox::parent_of;
+use quorate_version::{Mechanism, Profile};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use std::fs;
 

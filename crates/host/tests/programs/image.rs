@@ -4,10 +4,10 @@ use crate::{
     site::Site,
     traced::{compile, rules_with},
 };
-use quorate_host::program::{
-    FurtherImage, Image, ImageRules, Mechanism, Profile, Program, ProgramPlan,
-};
+use quorate_host::program::{Program, ProgramPlan};
+use quorate_image::Image;
 use quorate_proof::sha256;
+use quorate_version::{FurtherImage, Mechanism, Profile};
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -98,7 +98,7 @@ impl TestImage {
         let image = Image::read(saved).unwrap();
         let rules = Profile {
             root: Some(image.archive.id.hash().to_string()),
-            image: Some(ImageRules::asked(&image, None, &[]).unwrap()),
+            image: Some(image.asked_rules(None, &[]).unwrap()),
             ..self.rules.clone()
         };
         ProgramPlan {

@@ -23,13 +23,15 @@ mod traced;
 use quorate_host::{
     ReplayProgram,
     agreed::{read_program_secret, save_program_secret},
-    program::{GUARD_COMMAND, InstanceAddress, Profile, Program, ProgramPlan, Saving, run_program},
+    program::{InstanceAddress, Program, ProgramPlan, Saving},
 };
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob},
     units::Position,
 };
+use quorate_sandbox::{GUARD_COMMAND, run_program};
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::Profile;
 use replica::Replica;
 use sequencer::Sequencer;
 use site::{Site, command};

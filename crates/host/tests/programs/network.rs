@@ -6,9 +6,9 @@ use crate::{
     site::{GENESIS, Site},
     traced::rules_with,
 };
-use quorate_host::program::{
-    InstanceAddress, Mechanism, MissingPorts, Notice, Program, ProgramError, ProgramPlan, parent_of,
-};
+use quorate_host::program::{InstanceAddress, Program, ProgramError, ProgramPlan, machine};
+use quorate_sandbox::{MissingPorts, Notice, parent_of};
+use quorate_version::Mechanism;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::{
@@ -143,7 +143,7 @@ pub(crate) fn images_share_a_port_find_each_other_by_name_and_see_no_local_clien
         let Some(mut web) = image(script, &[80]) else { return };
         let Some(db) = image("exec host 0.0.0.0 80 db", &[80]) else { return };
         let Some(cache) = image("exec host 0.0.0.0 6379 cache", &[6379]) else { return };
-        if further.is_some_and(|mechanism| mechanism.check().is_err()) {
+        if further.is_some_and(|mechanism| machine::check_mechanism(mechanism).is_err()) {
             continue;
         }
         web.rules.mechanisms.extend(further);

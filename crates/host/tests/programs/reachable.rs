@@ -1,7 +1,9 @@
 //! Tries a program's ports from another network namespace.
 
 use crate::{block_on, site::Site, traced::rules_with};
-use quorate_host::program::{Mechanism, Notice, Profile, Program, ProgramPlan, Readiness};
+use quorate_host::program::{Program, ProgramPlan};
+use quorate_sandbox::Notice;
+use quorate_version::{Mechanism, Profile, Readiness};
 use std::{collections::BTreeSet, env, fs, process::Command};
 
 /// The variable that names the other machine's first process, within the test's own namespace.

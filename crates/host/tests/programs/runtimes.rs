@@ -5,8 +5,9 @@ use crate::{
     site::Site,
     traced::{SOURCES, rules_with, run},
 };
-use quorate_host::program::{Mechanism, Notice, Profile};
+use quorate_sandbox::Notice;
 use quorate_testing::skip;
+use quorate_version::{Mechanism, Profile};
 use std::{collections::BTreeSet, fs, process::Command};
 
 /// Runs a compiler. Returns false if it is not installed.

@@ -8,9 +8,10 @@ use crate::{
 };
 use quorate_host::{
     InstanceProblem, ReplayProgram,
-    program::{Mechanism, Profile, ProgramPlan, Saving},
+    program::{ProgramPlan, Saving},
 };
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::{Mechanism, Profile};
 use std::fs;
 
 /// A second server, which exits on SIGTERM with the code in the file `code`.

@@ -1,8 +1,10 @@
 //! Runs programs that work after their response, under the mechanism `settle`.
 
 use crate::{site::Site, traced::rules_with};
-use quorate_host::program::{Mechanism, Notice, NoticeBoard, Profile, Program, ProgramPlan};
+use quorate_host::program::{Program, ProgramPlan};
+use quorate_sandbox::{Notice, NoticeBoard};
 use quorate_types::{Digest, UnixMillis};
+use quorate_version::{Mechanism, Profile};
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},

@@ -4,10 +4,12 @@ use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules,
     agreed::{AgreedValues, read_program_secret, save_program_secret},
-    program::{Notice, NoticeBoard, ProgramPlan, Readiness, SandboxExceptions, states::KeptStates},
+    program::{ProgramPlan, states::KeptStates},
 };
 use quorate_proof::{ChainRules, Coverage};
+use quorate_sandbox::{Notice, NoticeBoard, SandboxExceptions};
 use quorate_types::{Digest, Request, Salt, UnixMillis};
+use quorate_version::Readiness;
 use std::{fs, path::PathBuf};
 
 pub(crate) const NAME: &str = "shop.example";

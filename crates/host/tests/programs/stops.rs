@@ -8,9 +8,11 @@ use crate::{
 };
 use quorate_host::{
     ReplayProgram,
-    program::{Mechanism, Notice, Profile, ProgramPlan, Readiness, Saving, report},
+    program::{ProgramPlan, Saving, report},
 };
+use quorate_sandbox::Notice;
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::{Mechanism, Profile, Readiness};
 use std::{fs, io::Write as _, time::Duration};
 
 /// Starts a program, and takes a checkpoint. Returns why its files were not kept, if they were not.

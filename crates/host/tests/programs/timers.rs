@@ -8,12 +8,14 @@ use crate::{
 };
 use quorate_host::{
     CallRules, NoAnswer, ReplayProgram, ServiceInstance,
-    program::{Mechanism, Notice, Profile, ProgramPlan, Saving},
+    program::{ProgramPlan, Saving},
 };
 use quorate_proof::sha256;
 use quorate_replica::ticks::tick;
+use quorate_sandbox::Notice;
 use quorate_testing::skip;
 use quorate_types::{Call, Index, Request, Salt, UnixMillis};
+use quorate_version::{Mechanism, Profile};
 use std::{fs, process::Command, time::Duration};
 use tokio::time::{Instant, sleep};
 

@@ -1,13 +1,13 @@
 //! Runs a program that draws tokens in requests, threads, forks, and Python and Node scripts.
 
 use crate::site::{GENESIS, Site};
-use quorate_host::program::InstanceAddress;
 use quorate_host::{
     ReplayProgram,
-    program::{Mechanism, Profile, Program, ProgramPlan},
+    program::{InstanceAddress, Program, ProgramPlan, machine},
 };
 use quorate_testing::skip;
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::{Mechanism, Profile};
 use std::{
     collections::BTreeSet,
     fs,
@@ -83,7 +83,8 @@ pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints
 }
 
 pub(crate) fn any_node_server_sees_the_requests_time_whatever_its_idle_timers_do() {
-    if Command::new("node").arg("--version").output().is_err() || Mechanism::Trace.check().is_err()
+    if Command::new("node").arg("--version").output().is_err()
+        || machine::check_mechanism(Mechanism::Trace).is_err()
     {
         return skip("Node or the tracer is missing");
     }

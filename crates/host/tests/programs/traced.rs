@@ -1,7 +1,9 @@
 //! Runs a C program that checks the tracer's answers from inside.
 
 use crate::site::Site;
-use quorate_host::program::{Mechanism, Notice, Profile, Program, ProgramPlan, Readiness};
+use quorate_host::program::{Program, ProgramPlan, machine};
+use quorate_sandbox::Notice;
+use quorate_version::{Mechanism, Profile, Readiness};
 use std::{collections::BTreeSet, fs, net::TcpListener, process::Command};
 
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs");
@@ -27,7 +29,7 @@ pub(crate) fn compile(site: &Site, name: &str) {
 /// Returns the newest rules with these mechanisms, or reports that a test is skipped.
 pub(crate) fn rules_with(mechanisms: &[Mechanism]) -> Option<Profile> {
     for mechanism in mechanisms {
-        if let Err(missing) = mechanism.check() {
+        if let Err(missing) = machine::check_mechanism(*mechanism) {
             quorate_testing::skip_for_mechanism(Mechanism::DEFAULT.contains(mechanism), missing);
             return None;
         }
@@ -99,7 +101,7 @@ pub(crate) fn traced_instances_get_equal_clocks_randomness_ports_and_files_and_a
         assert_ne!(lines[1], output(&Site::with_common_secret(), mechanisms)[1]);
     }
     let all = [Mechanism::Trace, Mechanism::Namespaces, Mechanism::FixedAddresses];
-    if Mechanism::FixedAddresses.check().is_ok() {
+    if machine::check_mechanism(Mechanism::FixedAddresses).is_ok() {
         let site = Site::with_common_secret();
         assert_eq!(output(&site, &all), output(&site.sibling_replica(), &all));
     }

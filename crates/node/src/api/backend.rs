@@ -35,7 +35,6 @@ use quorate_host::{
         versions::{ProgramVersions, UNKNOWN_FIRST},
     },
     rehearsal::Rehearser,
-    route,
 };
 use quorate_ledger::FileDisk;
 use quorate_proof::{GroupId, ReadKind, idempotency};
@@ -46,6 +45,7 @@ use quorate_replica::{
 };
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt, Tally};
+use quorate_version::route;
 use std::{
     collections::BTreeSet,
     ops::Deref,

@@ -21,10 +21,10 @@ use crate::inbox::CometBftNotice;
 use bytes::BytesMut;
 use prost::Message as _;
 use quorate_crypto::{Domain, Inbound, Verifier, verify_one};
-use quorate_host::program::parent_of;
 use quorate_proof::SoundKey;
 use quorate_protocol::orderer::Backlog;
 use quorate_replica::outcome;
+use quorate_sandbox::parent_of;
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Batch, Committee, Item, ReplicaId};
 use std::{

@@ -17,7 +17,8 @@ use super::{
     watchdog::{HANG_TIMEOUT, Observation, Verdict, Watchdog},
 };
 use crate::inbox::CometBftNotice;
-use quorate_host::program::{ProgramOutput, guarded_command};
+use quorate_host::program::ProgramOutput;
+use quorate_sandbox::guarded_command;
 use quorate_system::{Child, Restart};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{

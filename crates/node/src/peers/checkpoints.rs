@@ -5,10 +5,7 @@ use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
 use quorate_host::{
     Compared, DEPLOY_MISSING, InstanceState,
-    program::{
-        FilesError,
-        states::{KeptStates, LastSwitch},
-    },
+    program::states::{KeptStates, LastSwitch},
 };
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
@@ -18,6 +15,7 @@ use quorate_replica::checkpoints::{
 };
 use quorate_system::locked;
 use quorate_types::{Committee, Index, ReplicaId};
+use quorate_version::FilesError;
 use std::{
     fmt::Display,
     sync::{Arc, Mutex},

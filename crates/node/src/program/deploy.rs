@@ -22,7 +22,7 @@ use quorate_gateway::{Audience, NewVersion, RemovedFiles, StagedVersion, UnusedS
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{
-        DumpScript, EnvFile, OneOff, Profile, ProfileChange, ProgramError, ProgramPlan,
+        ProgramError, ProgramPlan, machine,
         states::KeptStates,
         versions::{Hints, ProgramVersions},
     },
@@ -31,6 +31,7 @@ use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
 use quorate_system::clock::wall_clock;
 use quorate_types::{Acceptance, Digest, PublicKey, Refusal, Signature};
+use quorate_version::{DumpScript, EnvFile, OneOff, Profile, ProfileChange};
 use start::{Review, RunningStart};
 use std::{path::Path, time::Duration};
 use waiting::wait_until;
@@ -79,15 +80,14 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     if has_layer2 && let Err(reason) = rules.check_layer2() {
         return Err(Refusal::new(400, "deploy-malformed", reason));
     }
-    quorate_host::BodyRules::new(&rules.replace)
+    quorate_version::BodyRules::new(&rules.replace)
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
     let volatile_fields = rules.volatile.clone();
     AnswerRules { volatile_fields, ..AnswerRules::default() }
         .check()
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
     for mechanism in rules.mechanisms.iter() {
-        mechanism
-            .check_for(&rules)
+        machine::check_mechanism_for(*mechanism, &rules)
             .map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
     }
     if new.again.is_some()
@@ -156,10 +156,10 @@ pub(crate) async fn store(
             versions.add_with_hints(&new.run, new.files.as_deref(), &decided, &hints)?;
         // A new edition may ask more of a mechanism that the version inherits.
         let rules = versions.rules_of(&version).unwrap_or_default();
-        rules.check_machine()?;
-        rules.check_folder(versions.path())?;
+        machine::check(&rules)?;
+        machine::check_folder(&rules, versions.path())?;
         if rules.image.is_some() {
-            versions.check_overlay()?;
+            machine::check_overlay(&versions)?;
         }
         // The command may still be refused, because this version already runs.
         if is_new || new.accept {

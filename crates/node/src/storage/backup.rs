@@ -26,7 +26,6 @@ use quorate_config::{
     data::{DataFolder, RESTORE_LABEL},
 };
 use quorate_host::program::{
-    FilesError,
     states::{KeptStates, StateFile},
     versions::ProgramVersions,
 };
@@ -37,6 +36,7 @@ use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict};
 use quorate_replica::Snapshot;
 use quorate_system::files::Staging;
 use quorate_types::{Head, Index, LogItem, Opening, Slot, StableCertificate};
+use quorate_version::FilesError;
 use std::{fs, io, path::Path};
 
 /// How many items, or bytes, are read before they are written.

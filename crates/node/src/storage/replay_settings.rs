@@ -10,7 +10,6 @@ mod tests;
 use crate::error::RunError;
 use quorate_config::Config;
 use quorate_crypto::CommonSecret;
-use quorate_host::program::Profile;
 use quorate_ledger::{Disk, LogReader};
 use quorate_proof::{ChainRules, PublicUrl};
 use quorate_rollup::{
@@ -18,6 +17,7 @@ use quorate_rollup::{
     record::{Record, RecordRequest},
 };
 use quorate_types::{Index, Request, Wire as _};
+use quorate_version::Profile;
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path};
 

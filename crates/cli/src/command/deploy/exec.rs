@@ -9,7 +9,7 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_gateway::{CommandRun, NewVersion, StagedVersion};
-use quorate_host::program::{OneOff, ProfileChange};
+use quorate_version::{OneOff, ProfileChange};
 use serde_json::json;
 
 #[derive(clap::Args)]

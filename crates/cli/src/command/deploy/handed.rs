@@ -5,7 +5,8 @@
 
 use crate::{Failure, files, setup::refusal};
 use quorate_gateway::NewVersion;
-use quorate_host::program::{RootArchive, versions::ProgramVersions};
+use quorate_host::program::versions::ProgramVersions;
+use quorate_image::RootArchive;
 use quorate_system::files::{give_to_owner, make_folder};
 use std::{
     io,
@@ -73,7 +74,7 @@ impl Drop for Handed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_host::program::EnvFile;
+    use quorate_version::EnvFile;
     use std::{fs, os::unix::fs::MetadataExt as _};
 
     #[test]

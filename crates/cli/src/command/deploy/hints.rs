@@ -4,7 +4,7 @@
 use crate::status;
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, ProgramRules};
-use quorate_host::program::Profile;
+use quorate_version::Profile;
 use std::{cmp::Reverse, collections::BTreeMap};
 use tokio::task::JoinSet;
 

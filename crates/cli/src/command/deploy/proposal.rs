@@ -8,12 +8,9 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, RemovedFiles, StagedVersion, UnusedStart};
-use quorate_host::{
-    DEPLOY_MISSING,
-    program::{FURTHER_FOLDER, Profile},
-    rehearsal::DiscardedRoutes,
-};
+use quorate_host::{DEPLOY_MISSING, rehearsal::DiscardedRoutes};
 use quorate_node::sign_version;
+use quorate_version::{FURTHER_FOLDER, Profile};
 use std::path::Path;
 
 /// The codes with which a replica says that a version needs a file that it has not got.

@@ -3,10 +3,9 @@
 use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::{NewVersion, ProgramRules};
-use quorate_host::{
-    DEPLOY_MISSING,
-    program::{OUTSIDE_CALL, Profile, ProfileChange},
-};
+use quorate_host::DEPLOY_MISSING;
+use quorate_sandbox::OUTSIDE_CALL;
+use quorate_version::{Profile, ProfileChange};
 use std::collections::BTreeSet;
 
 const LAST_OLD_SWITCH: &str = "warning: this deployment revives deleted files that the version \
@@ -207,7 +206,7 @@ fn notes_on_raising(from: u8, to: u8, has_image: bool) -> String {
 mod tests {
     use super::*;
     use quorate_gateway::Audience;
-    use quorate_host::program::Notice;
+    use quorate_sandbox::Notice;
     use serde_json::{from_value, json};
 
     #[test]

@@ -109,7 +109,7 @@ pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
 /// Returns the gate's address. It has this port, unless the sandbox blocks that for programs.
 fn gate_address(port: u16) -> SocketAddr {
     let wanted = SocketAddr::from(([127, 0, 0, 1], port));
-    let is_closed = quorate_host::program::port_range().contains(&port);
+    let is_closed = quorate_sandbox::port_range().contains(&port);
     let mut others =
         session::DATABASE_PORTS.map(|it| SocketAddr::from((session::DATABASE_HOST, it)));
     others.find(|it| is_closed && std::net::TcpListener::bind(it).is_ok()).unwrap_or(wanted)
@@ -370,7 +370,7 @@ mod tests {
 
     #[test]
     fn the_gate_listens_where_programs_may_connect() {
-        let closed = quorate_host::program::port_range();
+        let closed = quorate_sandbox::port_range();
         assert_eq!(gate_address(8401).port(), 8401);
         assert!(!closed.contains(&gate_address(*closed.start()).port()));
     }

@@ -4,8 +4,8 @@
 use crate::{Failure, files};
 use quorate_audit::overlay;
 use quorate_config::Config;
-use quorate_host::program::remove_written;
 use quorate_ledger::Log;
+use quorate_system::entries::remove_written;
 use std::{
     fs,
     io::ErrorKind,

@@ -8,10 +8,10 @@ use super::{
 };
 use quorate_host::{
     InstanceProblem, ReplayProgram, ServiceInstance,
-    program::Mechanism,
     rehearsal::{ShownData, is_denial, is_write},
 };
 use quorate_types::{Call, Digest, Exchange, Request};
+use quorate_version::Mechanism;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,

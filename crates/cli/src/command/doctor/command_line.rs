@@ -1,10 +1,8 @@
 //! Writes the settings under which two instances agreed as a command.
 
 use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
-use quorate_host::{
-    CallRules,
-    program::{DumpRules, ProfileChange, UserRules, quote_for_shell},
-};
+use quorate_host::CallRules;
+use quorate_version::{DumpRules, ProfileChange, UserRules, quote_for_shell};
 
 /// An option, and its value if it is needed.
 type Setting = (&'static str, Option<String>);

@@ -1,8 +1,8 @@
 //! Compares two responses that should be equal: status, headers and body.
 
 use super::{cause::Cause, durations};
-use quorate_host::canonical_json;
 use quorate_types::Response;
+use quorate_version::canonical_json;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},

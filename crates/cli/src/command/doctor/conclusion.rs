@@ -8,9 +8,9 @@ use super::{
     settings::Settings,
     stages::{Attempt, Stage, Stages},
 };
-use quorate_host::program::Mechanism;
 use quorate_replica::instance::is_read_only;
 use quorate_types::Call;
+use quorate_version::Mechanism;
 use std::collections::BTreeSet;
 
 /// The interval that the command gets if the program survives checkpoints. It also bounds the

@@ -2,7 +2,7 @@
 
 use super::{instances::Service, settings::Settings};
 use quorate_config::init::ProgramSpec;
-use quorate_host::program::{DumpRules, DumpScript, FURTHER_FOLDER};
+use quorate_version::{DumpRules, DumpScript, FURTHER_FOLDER};
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -1,6 +1,6 @@
 //! Finds durations that differ between two responses, and the body rules that remove them.
 
-use quorate_host::BodyRule;
+use quorate_version::BodyRule;
 use regex::bytes::{Match, Regex, RegexBuilder};
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::LazyLock};
@@ -137,7 +137,7 @@ pub(super) fn add(rule: BodyRule, rules: &mut Vec<BodyRule>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_host::BodyRules;
+    use quorate_version::BodyRules;
 
     #[test]
     fn the_rules_remove_durations_and_no_other_difference() {

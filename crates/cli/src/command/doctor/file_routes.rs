@@ -1,8 +1,8 @@
 //! Finds the folders of a site's files, which could be read routes.
 
 use super::{compare::CallResult, settings::Settings};
-use quorate_host::{program::Mechanism, route::is_read_path};
 use quorate_types::{Call, Request, Response};
+use quorate_version::{Mechanism, route::is_read_path};
 use std::collections::BTreeMap;
 
 /// Fewer requests say too little about a folder.

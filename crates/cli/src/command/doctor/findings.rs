@@ -3,7 +3,7 @@
 use super::{command_line, settings::Settings};
 use quorate_compose::{Error, Finding, Findings, FindingsFile};
 use quorate_config::init::ProgramSpec;
-use quorate_host::program::DumpRules;
+use quorate_version::DumpRules;
 
 /// Writes the settings that the doctor has `ended` with.
 pub(super) fn write(

@@ -4,7 +4,7 @@ use super::{
     report::Report,
     settings::{Observations, Settings},
 };
-use quorate_host::program::Mechanism;
+use quorate_version::Mechanism;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Guess {

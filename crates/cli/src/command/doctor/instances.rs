@@ -21,14 +21,13 @@ use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules, ServiceInstance,
     agreed::{AgreedValues, ProgramSecret, read_program_secret, save_program_secret},
-    program::{
-        FurtherInputs, InstanceAddress, Mechanism, Port, Program as ManagedProgram, ProgramPlan,
-        SandboxExceptions, parse_digest,
-    },
+    program::{FurtherInputs, InstanceAddress, Program as ManagedProgram, ProgramPlan},
 };
 use quorate_proof::Coverage;
+use quorate_sandbox::{Port, SandboxExceptions};
 use quorate_system::{Child, Restart, clock::wall_clock};
 use quorate_types::{Call, Digest, UnixMillis};
+use quorate_version::{Mechanism, parse_digest};
 use std::{
     collections::BTreeSet,
     fs::{self, File},

@@ -15,10 +15,11 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use quorate_host::{CallRules, program::Mechanism};
+use quorate_host::CallRules;
 use quorate_proof::{PublicUrl, passing::joined_fields, public_url::FORWARDED};
 use quorate_system::clock::wall_clock;
 use quorate_types::Response;
+use quorate_version::Mechanism;
 use serde_json::json;
 use std::{
     collections::BTreeSet,

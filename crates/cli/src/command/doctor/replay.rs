@@ -13,9 +13,9 @@ use crate::{Failure, files::read_text};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::Method;
-use quorate_host::program::Mechanism;
 use quorate_proof::{ChainRules, Coverage, PublicUrl, passing::FieldRules, public_url::FORWARDED};
 use quorate_types::{Call, Digest, Index, Request, Salt, UnixMillis};
+use quorate_version::Mechanism;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Deserializer, Value};
 use std::{

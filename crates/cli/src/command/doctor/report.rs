@@ -7,8 +7,9 @@ use super::{
     settings::Settings,
 };
 use quorate_config::init::ProgramSpec;
-use quorate_host::{BodyRule, BodyRules, CallRules, program::Mechanism};
+use quorate_host::CallRules;
 use quorate_types::Request;
+use quorate_version::{BodyRule, BodyRules, Mechanism};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -6,12 +6,10 @@ use quorate_config::{
     init::{ImageSpec, ProgramSpec},
 };
 use quorate_gateway::ProgramWarning;
-use quorate_host::{
-    CallRules,
-    program::{
-        self, Bundle, FurtherImage, Image, Mechanism, MissingPorts, Notice, NoticeBoard, Profile,
-    },
-};
+use quorate_host::{CallRules, program::machine};
+use quorate_image::Image;
+use quorate_sandbox::{MissingPorts, Notice, NoticeBoard};
+use quorate_version::{Bundle, FurtherImage, Mechanism, Profile};
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 /// How much longer than here a program may take when four instances share a busy machine.
@@ -191,7 +189,9 @@ impl Settings {
 
 /// Whether this machine offers the mechanism, and those that it includes.
 fn is_offered(mechanism: Mechanism, rules: &Profile) -> bool {
-    Mechanism::complete([mechanism].into()).iter().all(|needed| needed.check_for(rules).is_ok())
+    Mechanism::complete([mechanism].into())
+        .iter()
+        .all(|needed| machine::check_mechanism_for(*needed, rules).is_ok())
 }
 
 fn has_adopted(image: &FurtherImage, missing: &MissingPorts) -> bool {
@@ -213,7 +213,7 @@ fn adopt_ports(spec: &mut ProgramSpec, missing: &MissingPorts) {
 fn find_service<'a>(
     spec: &'a ProgramSpec,
     folder: &'a str,
-) -> Option<(&'a program::Service, &'a Image, &'a str)> {
+) -> Option<(&'a quorate_version::Service, &'a Image, &'a str)> {
     let (name, image, path) = match folder.split_once("=/").filter(|_| !folder.starts_with('/')) {
         Some((name, _path)) => {
             let further = spec.further.iter().find(|further| further.rules.name == name)?;

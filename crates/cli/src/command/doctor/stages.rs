@@ -12,9 +12,9 @@ use super::{
     timing::TimingCheck,
 };
 use crate::{Console, Failure};
-use quorate_host::route;
 use quorate_replica::reads::is_eligible;
 use quorate_types::Call;
+use quorate_version::route;
 use std::{path::PathBuf, time::Duration};
 
 /// About how often the timing, and then the checkpoints, wait for a start.

@@ -14,9 +14,9 @@ use super::{
     settings::Settings,
 };
 use crate::Failure;
-use quorate_host::program::Mechanism;
 use quorate_host::rehearsal::is_write;
 use quorate_types::{Call, UnixMillis};
+use quorate_version::Mechanism;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until};
 

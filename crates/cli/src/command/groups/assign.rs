@@ -5,8 +5,8 @@ use crate::{
 };
 use quorate_config::joint::change::draw::read_candidate;
 use quorate_groups::draw::Seed;
-use quorate_host::program::quote_for_shell;
 use quorate_proof::PolicyChain;
+use quorate_version::quote_for_shell;
 use serde_json::json;
 use std::path::PathBuf;
 

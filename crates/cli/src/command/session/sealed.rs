@@ -16,12 +16,13 @@ use crate::{
 };
 use quorate_config::init::ProgramSpec;
 use quorate_crypto::{CommonSecret, SecretShare};
-use quorate_host::{agreed::AgreedValues, program::Mechanism};
+use quorate_host::agreed::AgreedValues;
 use quorate_session::{
     auth::{CLIENT_KEYS, ClientKey, GATE_KEYS, InstanceKey, KeysError, generate_keys},
     saved::SavedExchange,
 };
 use quorate_system::clock::wall_clock;
+use quorate_version::Mechanism;
 use serde_json::json;
 use std::{
     fs,
@@ -158,7 +159,10 @@ impl SealedArguments {
                 console.line(format_args!("database {url}"));
             }
             let program = parse_instance_url(self.sidecar.as_deref().unwrap_or_default())?.endpoint;
-            runtime.spawn(printing_board(console).watch_external(program.clone()));
+            runtime.spawn(quorate_host::program::watch_external(
+                printing_board(console),
+                program.clone(),
+            ));
             let (_events, receiver) = mpsc::channel(1);
             let warn = || tracing::warn!("{SILENT}; restart it");
             return runtime.block_on(sidecar.serve(program, receiver, warn, console));

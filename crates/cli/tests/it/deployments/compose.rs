@@ -5,7 +5,7 @@ use crate::{
     binary::{Run, User},
     running::{Dev, free_ports, gateway, wait_for},
 };
-use quorate_host::program::Mechanism;
+use quorate_version::Mechanism;
 use std::fs;
 
 /// Writes `box.tar`, whose `/media` has a file.

@@ -5,7 +5,8 @@ use crate::{
     binary::User,
     running::{Dev, gateway, pid, wait_for},
 };
-use quorate_host::program::{Mechanism, parent_of};
+use quorate_sandbox::parent_of;
+use quorate_version::Mechanism;
 use rustix::process::{Signal, kill_process};
 use std::{fs, iter::successors, thread};
 

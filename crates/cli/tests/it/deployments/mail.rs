@@ -6,8 +6,8 @@ use crate::{
     running::{Dev, free_ports, pid, wait_for, wait_longer_for},
     spawned::Spawned,
 };
-use quorate_host::program::Mechanism;
 use quorate_testing::skip_unless_required;
+use quorate_version::Mechanism;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command, time::Duration};

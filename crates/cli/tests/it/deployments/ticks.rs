@@ -2,7 +2,7 @@
 
 use super::{COUNTER, Fixture};
 use crate::running::wait_for;
-use quorate_host::program::Mechanism;
+use quorate_version::Mechanism;
 use std::fs;
 
 /// Notes each second in a file.

@@ -8,7 +8,7 @@ use crate::{
     running::{free_ports, wait_for},
     spawned::{Spawned, quorate_of},
 };
-use quorate_host::program::Mechanism;
+use quorate_version::Mechanism;
 use rustix::process::Signal;
 use std::{fs, io::Write as _, net::TcpStream};
 

@@ -1,7 +1,7 @@
 //! The settings that the doctor finds, and the programs that it must not approve.
 
 use crate::{agreed::python, binary::User};
-use quorate_host::program::Mechanism;
+use quorate_version::Mechanism;
 use serde_json::{Value, json};
 use std::net::TcpListener;
 

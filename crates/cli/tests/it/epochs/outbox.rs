@@ -5,8 +5,8 @@ use crate::{
     cluster::{MockGateway, plain_response, request_header},
     running::{Dev, gateway},
 };
-use quorate_host::program::Mechanism;
 use quorate_proof::write_request;
+use quorate_version::Mechanism;
 use serde_json::Value;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";

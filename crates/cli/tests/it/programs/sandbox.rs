@@ -10,8 +10,8 @@ use crate::{
     machine,
     running::{free_ports, pid, wait_for},
 };
-use quorate_host::program::Mechanism;
 use quorate_testing::skip;
+use quorate_version::Mechanism;
 use rustix::process::{Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 use std::{

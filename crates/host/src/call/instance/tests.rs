@@ -259,7 +259,7 @@ async fn exchange_in(edition: u8, secret: Option<u8>) -> (String, Response) {
     let reply = "HTTP/1.1 303 See Other\r\nlocation: /caf\u{e9}\r\ncontent-length: 0\r\n\r\n";
     let fake = FakeInstance::start(move |_, _| Behaviour::Reply(reply.into())).await;
     let mut instance = instance_of(&fake, rules_v2());
-    let rules = crate::program::Profile { edition, ..crate::program::Profile::NEWEST };
+    let rules = quorate_version::Profile { edition, ..quorate_version::Profile::NEWEST };
     let secret =
         secret.map(|byte| crate::agreed::ProgramSecret { secret: [byte; 32], hash_seed: 0 });
     instance.version = VersionRules::of(&rules, secret, Default::default()).unwrap();
@@ -311,7 +311,7 @@ async fn from_edition_5_on_a_browser_may_keep_a_file_that_says_nothing_about_tha
         let bytes = format!("HTTP/1.1 {head}\r\nContent-Length: 0\r\n\r\n").into_bytes();
         let fake = FakeInstance::start(move |_, _| Behaviour::ReplyAndClose(bytes.clone())).await;
         let mut instance = instance_of(&fake, rules_v2());
-        instance.version.behaviour = crate::program::edition::Behaviour::of_edition(edition);
+        instance.version.behaviour = quorate_version::Behaviour::of_edition(edition);
         let answer = instance.call(&call(method, "/", "")).await.unwrap();
         assert_eq!(answer.field("cache-control"), caching, "{edition} {method} {head}");
     }

@@ -1,7 +1,8 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use crate::program::{Profile, files, sandbox::access::INHERITED, subnet::Peer};
+use quorate_sandbox::sandbox::access::INHERITED;
+use quorate_version::{Profile, layout, subnet::Peer};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -53,9 +54,9 @@ pub(crate) fn variables(home: &Path, port: u16, rules: &Profile) -> Vec<(OsStrin
     }
     all.extend([
         ("PORT".into(), port.to_string().into()),
-        ("HOME".into(), files::user_home(home).into()),
-        ("TMPDIR".into(), files::temporary(home).into()),
-        ("PWD".into(), files::work(home).into()),
+        ("HOME".into(), layout::user_home(home).into()),
+        ("TMPDIR".into(), layout::temporary(home).into()),
+        ("PWD".into(), layout::work(home).into()),
     ]);
     if rules.image.is_some() {
         all.retain(|(name, _)| OMITTED_IN_IMAGES.iter().all(|omitted| name != omitted));

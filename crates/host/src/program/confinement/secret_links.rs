@@ -1,9 +1,7 @@
 //! Finds where the links among a member's keys and data lead. Their targets hold its secrets too.
 
-use crate::program::{
-    SecretFolders,
-    sandbox::access::{LINKS_MAX, resolve},
-};
+use crate::program::SecretFolders;
+use quorate_sandbox::sandbox::access::{LINKS_MAX, resolve};
 use std::{
     collections::BTreeSet,
     fs, io,

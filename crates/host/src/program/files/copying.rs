@@ -3,8 +3,8 @@
 //! A sparse file can be far longer than its disk. From edition 3 on, copies keep its holes, and the
 //! tracer hides them. An older program can see them, so they are filled wherever that fits.
 
-use super::room::Room;
-use crate::program::edition::Behaviour;
+use quorate_system::room::Room;
+use quorate_version::Behaviour;
 use rustix::{
     fs::{FallocateFlags, SeekFrom, fallocate, ioctl_ficlone, seek},
     io::Errno,

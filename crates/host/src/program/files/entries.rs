@@ -1,16 +1,16 @@
 //! Lists, hashes, compares and copies the entries of folders.
 
-use super::{
-    PYTHON_CACHE,
-    copying::{Holes, copy_file, hole_bytes},
-};
-use crate::program::{FilesError, edition::Behaviour, files};
+use super::copying::{Holes, copy_file, hole_bytes};
 use quorate_proof::sha256;
-use quorate_system::files::short;
-use quorate_types::{Digest, Sha256};
+use quorate_system::{
+    entries::{self, hash_file},
+    files::short,
+};
+use quorate_types::Digest;
+use quorate_version::{Behaviour, FilesError, layout::PYTHON_CACHE};
 use std::{
     fs::{self, File},
-    io::{self, BufReader, Read as _},
+    io::{self, Read as _},
     os::unix::{
         ffi::OsStrExt as _,
         fs::{PermissionsExt as _, symlink},
@@ -32,13 +32,6 @@ pub(crate) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
         let is_executable = metadata.permissions().mode() & 0o100 != 0;
         (if is_executable { 'x' } else { 'f' }, hash_file(path)?)
     })
-}
-
-/// Hashes a file without reading all of it into memory.
-pub(crate) fn hash_file(path: &Path) -> io::Result<Digest> {
-    let mut hash = Sha256::default();
-    io::copy(&mut BufReader::with_capacity(64 << 10, File::open(short(path)?)?), &mut hash)?;
-    Ok(hash.finish())
 }
 
 /// Lists the files and links below a folder, relative to it.
@@ -145,7 +138,7 @@ pub(crate) fn copy_entry_with(from: &Path, to: &Path, holes: Holes) -> io::Resul
         symlink(fs::read_link(from)?, to)?;
     } else if metadata.is_file() {
         copy_file((from, &metadata), to, holes)?;
-        files::set_time(to, metadata.modified()?)?;
+        entries::set_time(to, metadata.modified()?)?;
     }
     Ok(())
 }
@@ -156,5 +149,5 @@ pub(crate) fn sync_all(folder: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn remove(folder: &Path) -> Result<(), FilesError> {
-    files::remove_all(folder).map_err(FilesError::at(folder))
+    entries::remove_all(folder).map_err(FilesError::at(folder))
 }

@@ -7,8 +7,11 @@
 //! From edition 3 on, a time that the program has set to a whole millisecond stays.
 
 use super::unlocked::UnlockedFolder;
-use crate::program::{FilesError, files};
-use quorate_system::files::short;
+use quorate_system::{entries, files::short};
+use quorate_version::{
+    FilesError,
+    layout::{self, is_set_time},
+};
 use rustix::{
     fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags},
     io::Errno,
@@ -65,15 +68,15 @@ impl FileTimes {
     ) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         let mut file_times =
-            Self { events, roots: vec![files::work(home)], folders: HashMap::new(), time, rules };
-        file_times.add(files::work(home), &mut BTreeSet::new());
+            Self { events, roots: vec![layout::work(home)], folders: HashMap::new(), time, rules };
+        file_times.add(layout::work(home), &mut BTreeSet::new());
         Ok(file_times)
     }
 
     /// Also watches the program's `$HOME`.
     pub(crate) fn with_user_home(mut self, home: &Path) -> Self {
-        self.roots.push(files::user_home(home));
-        self.add(files::user_home(home), &mut BTreeSet::new());
+        self.roots.push(layout::user_home(home));
+        self.add(layout::user_home(home), &mut BTreeSet::new());
         self
     }
 
@@ -83,13 +86,13 @@ impl FileTimes {
         if let Some(time) = self.time.replace(UNIX_EPOCH + time) {
             // A file may have been removed since.
             for path in
-                paths.iter().filter(|path| self.rules.dates_python || !files::is_python(path))
+                paths.iter().filter(|path| self.rules.dates_python || !layout::is_python(path))
             {
                 let _ = self.even_if_locked(path, || {
                     if self.rules.keeps_set_times && has_set_time(path)? {
                         return Ok(());
                     }
-                    files::set_time(path, time)
+                    entries::set_time(path, time)
                 });
             }
         }
@@ -191,17 +194,11 @@ fn has_set_time(path: &Path) -> io::Result<bool> {
     Ok(is_set_time(modified, changed))
 }
 
-/// Whether somebody has set a modification time, in seconds and nanoseconds. One write in a million
-/// falls on a whole millisecond too, but it gives the file the same time of change.
-pub(crate) fn is_set_time(modified: [u64; 2], changed: [u64; 2]) -> bool {
-    (modified[1] as u32).is_multiple_of(1_000_000) && modified != changed
-}
-
 /// Refuses a file system with coarse times, on which every real time would look like a set one.
 pub(crate) fn check_precision(folder: &Path) -> Result<(), FilesError> {
     let path = folder.join("time-probe");
     let probe = || {
-        fs::write(&path, "").and_then(|()| files::set_exact_time(&path, (1, PROBE_NANOS)))?;
+        fs::write(&path, "").and_then(|()| entries::set_exact_time(&path, (1, PROBE_NANOS)))?;
         path.metadata().map(|file| file.mtime_nsec())
     };
     // The start reports a folder that takes no files.
@@ -234,7 +231,7 @@ mod tests {
     #[test]
     fn files_get_the_time_of_the_request_that_wrote_them() {
         let home = tempfile::tempdir().unwrap();
-        let work = files::work(home.path());
+        let work = layout::work(home.path());
         fs::create_dir_all(work.join("old")).unwrap();
         let seconds = Duration::from_secs;
         let time = |name: &str| work.join(name).metadata().unwrap().modified().unwrap();
@@ -265,8 +262,8 @@ mod tests {
     #[test]
     fn python_sources_and_touched_files_are_dated_if_the_rules_say_so() {
         let home = tempfile::tempdir().unwrap();
-        let path = files::work(home.path()).join("app.py");
-        fs::create_dir(files::work(home.path())).unwrap();
+        let path = layout::work(home.path()).join("app.py");
+        fs::create_dir(layout::work(home.path())).unwrap();
         let rules = DatingRules {
             keeps_set_times: true,
             dates_python: true,
@@ -280,14 +277,14 @@ mod tests {
         };
         fs::write(&path, "").unwrap();
         assert_eq!([time_before(1), time_before(2)], [0, 0]);
-        files::set_time(&path, UNIX_EPOCH + Duration::new(9, 1)).unwrap();
+        entries::set_time(&path, UNIX_EPOCH + Duration::new(9, 1)).unwrap();
         assert_eq!([time_before(3), time_before(4)], [2, 2]);
     }
 
     #[test]
     fn a_write_is_dated_after_more_changes_than_inotify_holds() {
         let home = tempfile::tempdir().unwrap();
-        let path = |name: &str| files::work(home.path()).join(name);
+        let path = |name: &str| layout::work(home.path()).join(name);
         fs::create_dir(path("")).unwrap();
         let rules =
             DatingRules { keeps_set_times: true, dates_all_files: true, ..DatingRules::default() };
@@ -310,8 +307,8 @@ mod tests {
     #[test]
     fn removed_folders_no_longer_count_against_the_limit() {
         let home = tempfile::tempdir().unwrap();
-        let short = files::work(home.path()).join("short");
-        fs::create_dir_all(files::work(home.path())).unwrap();
+        let short = layout::work(home.path()).join("short");
+        fs::create_dir_all(layout::work(home.path())).unwrap();
         let mut file_times = FileTimes::watch(home.path(), None, DatingRules::default()).unwrap();
         for second in 1..4 {
             fs::create_dir(&short).unwrap();

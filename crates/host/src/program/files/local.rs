@@ -3,9 +3,11 @@
 //! Caches and PID files differ between replicas. Before edition 3, every entry named `*.pid` counts
 //! as a PID file, even a client's upload. From then on, only a file that holds one number does.
 
-use super::{PYTHON_CACHE, ROOTS};
-use crate::program::edition::Behaviour;
 use quorate_system::files::short;
+use quorate_version::{
+    Behaviour,
+    layout::{PYTHON_CACHE, ROOTS},
+};
 use std::{
     ffi::OsStr,
     fs::{self, Metadata},

@@ -4,7 +4,9 @@
 //! HOME/reserve   takes room until the disk is full, so that the log can go on then
 //! ```
 
-use super::{further, list_files, private, remove_written, room::Room, spare, temporary};
+use super::list_files;
+use quorate_system::{entries::remove_written, room::Room};
+use quorate_version::layout::{further, private, spare, temporary};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::{
     fs::{self, File},

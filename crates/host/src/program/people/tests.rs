@@ -1,8 +1,8 @@
 use super::*;
-use crate::program::rules::users::tests::{key, rules};
 use quorate_proof::{RequestRules, client_signature::signature_params_covering};
 use quorate_replica::reads::probe;
 use quorate_types::{ClientSignature, Salt, Signature};
+use quorate_version::fixtures::{key, rules};
 
 /// Key 0 signs nothing. No key signs a header that begins with `+`.
 fn request(number: u8, target: &str, lines: &[&str]) -> Request {

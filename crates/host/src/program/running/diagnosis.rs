@@ -2,9 +2,9 @@
 //! machine would.
 
 use super::Program;
-use crate::program::{
-    InstanceAddress, Mechanism, ProgramError, descendants::process_tree, parent_of, tracer,
-};
+use crate::program::{InstanceAddress, ProgramError};
+use quorate_sandbox::{descendants::process_tree, is_go, parent_of};
+use quorate_version::Mechanism;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeSet,
@@ -27,7 +27,7 @@ impl Program {
             if String::from_utf8_lossy(&maps).contains("/libjvm.so") {
                 return Some(Mechanism::Java);
             }
-            tracer::is_go(File::open(format!("/proc/{process}/exe")).ok()?).then_some(Mechanism::Go)
+            is_go(File::open(format!("/proc/{process}/exe")).ok()?).then_some(Mechanism::Go)
         };
         let guards = self.further.guards().into_iter().map(u32::cast_signed).chain(self.guard_id());
         guards.flat_map(process_tree).filter_map(runtime).collect()

@@ -26,11 +26,10 @@ use super::{
 };
 use crate::{
     agreed::AgreedValues,
-    program::{
-        FilesError, MissingPorts, Notice, ProgramError, ProgramPlan, Readiness, files,
-        messages::GuardMessage, sandbox::stop::Stopped, versions::image::carried::WorkerFiles,
-    },
+    program::{ProgramError, ProgramPlan, versions::image::carried::WorkerFiles},
 };
+use quorate_sandbox::{MissingPorts, Notice, messages::GuardMessage, sandbox::stop::Stopped};
+use quorate_version::{FilesError, Readiness, layout};
 use std::{future::poll_fn, task::Poll, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -47,7 +46,7 @@ impl ProgramPlan {
         let own_values = |agreed| AgreedValues { image: Some(name.to_owned()), ..agreed };
         Self {
             command: command.into(),
-            home: files::further(&self.home).join(name),
+            home: layout::further(&self.home).join(name),
             closed: [&self.closed[..], std::slice::from_ref(&self.home)].concat(),
             agreed: self.agreed.clone().map(own_values),
             start_timeout: self.start_timeout * START_FACTOR,

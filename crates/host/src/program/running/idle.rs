@@ -3,7 +3,7 @@
 //! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
 //! instances get that signal just after the same request, so several could lose the same write.
 
-use crate::program::descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, is_tree_busy};
+use quorate_sandbox::descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, is_tree_busy};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +30,7 @@ async fn wait_for_samples(root: u32, samples: u32, limit: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::descendants::is_busy;
+    use quorate_sandbox::descendants::is_busy;
     use quorate_system::Child;
     use rustix::process::{Pid, Signal, kill_process_group};
     use std::{io::Read as _, os::unix::process::CommandExt as _, process::Stdio};

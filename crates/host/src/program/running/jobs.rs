@@ -1,7 +1,8 @@
 //! Runs a service that is meant to exit, such as a migration, in its instance's network and time.
 
 use super::{part::PreparedPart, running_part::RunningPart, timeline::with_timers, wiring::Wiring};
-use crate::program::{ProgramError, sandbox::stop::Stopped};
+use crate::program::ProgramError;
+use quorate_sandbox::sandbox::stop::Stopped;
 use std::time::Duration;
 use tokio::time::timeout;
 

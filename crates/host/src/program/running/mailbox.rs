@@ -9,13 +9,12 @@
 use super::Program;
 use crate::{
     agreed::ProgramSecret,
-    program::{
-        FilesError, MailSpool, SpooledMail,
-        mail_file::{MailFile, WrittenMail},
-    },
+    program::{MailSpool, SpooledMail},
 };
 use quorate_replica::mail::MailId;
+use quorate_sandbox::mail_file::{MailFile, WrittenMail};
 use quorate_types::{Call, Index, UnixMillis};
+use quorate_version::FilesError;
 use ring::hmac;
 use std::{
     collections::{BTreeMap, VecDeque},

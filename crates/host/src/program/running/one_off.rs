@@ -4,11 +4,10 @@
 //! status changes nothing, because every instance gets the same.
 
 use super::{jobs, part::PreparedPart, wiring::Wiring};
-use crate::program::{
-    FilesError, OneOff, ProgramError, files,
-    sandbox::{NOT_CONFINED, stop::Stopped},
-};
+use crate::program::ProgramError;
+use quorate_sandbox::sandbox::{guard::NOT_CONFINED, stop::Stopped};
 use quorate_system::files::ignore_not_found;
+use quorate_version::{FilesError, OneOff, layout};
 use std::{
     fs::{self, File},
     io::{self, Write as _},
@@ -36,7 +35,7 @@ impl OneOffResult {
     /// Returns `None` unless the program in this folder still has the output of that command.
     #[must_use]
     pub fn read(home: &Path, number: u64) -> Option<Self> {
-        let log = files::one_off_log(home);
+        let log = layout::one_off_log(home);
         let parts = [super::output::rotated_path(&log), log].map(fs::read);
         Self::parse(
             &String::from_utf8_lossy(&parts.map(Result::unwrap_or_default).concat()),

@@ -1,8 +1,9 @@
 //! Keeps the end of a program's output, in a file and in memory.
 
-use crate::program::{Notice, NoticeBoard, plan::readiness::TextSearch};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use quorate_sandbox::{Notice, NoticeBoard};
 use quorate_system::locked;
+use quorate_version::readiness::TextSearch;
 use rustix::io::ioctl_fionread;
 use std::{
     collections::VecDeque,

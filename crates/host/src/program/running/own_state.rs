@@ -2,12 +2,13 @@
 
 use super::{VersionRules, further::FurtherImages};
 use crate::program::{
-    FilesError, ProgramPlan,
+    ProgramPlan,
     people::CookieTable,
     versions::image::{carried::CarriedFiles, own_files::OwnFile},
 };
 use quorate_system::locked;
 use quorate_types::UnixMillis;
+use quorate_version::FilesError;
 use std::{
     io,
     time::{Duration, UNIX_EPOCH},

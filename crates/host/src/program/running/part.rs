@@ -10,23 +10,11 @@ use super::{
 use crate::{
     agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
     program::{
-        Author, DumpRules, DumpScript, FilesError, Mechanism, Profile, ProgramError, ProgramPlan,
-        RestartPolicy,
-        clock_file::ClockFile,
+        ProgramError, ProgramPlan,
         confinement::environment,
         files,
-        messages::{GuardMessage, TimerPaths, TracedProgram},
         plan::InheritedFiles,
-        port::ProgramPorts,
-        preload,
-        rules::mechanism::AGREED_PORT,
-        sandbox::{
-            self, Sandbox,
-            guard::{GuardedJob, ProcessRole},
-            launch,
-        },
         states::folder,
-        timer_file::TimerFile,
         versions::{
             PreparedInputs,
             image::{
@@ -37,10 +25,29 @@ use crate::{
             },
         },
     },
-    text::quote_for_shell,
+};
+use quorate_sandbox::{
+    Author,
+    clock_file::ClockFile,
+    messages::{GuardMessage, TimerPaths, TracedProgram},
+    port::ProgramPorts,
+    preload,
+    sandbox::{
+        self,
+        guard::{GuardedJob, ProcessRole},
+        launch,
+        stop::restore_stop_signal,
+    },
+    timer_file::TimerFile,
 };
 use quorate_system::Child;
 use quorate_types::UnixMillis;
+use quorate_version::{
+    DumpRules, DumpScript, FilesError, Mechanism, Profile, RestartPolicy,
+    layout::{self, ROOTS},
+    quote_for_shell,
+    rules::mechanism::AGREED_PORT,
+};
 use std::{
     collections::BTreeMap,
     fs, io,
@@ -186,17 +193,17 @@ impl Part {
 
     /// Whether the program's folder has a state of this part. A new image has none.
     pub(super) fn has_state(&self) -> bool {
-        let folder = files::work(&self.program_home).join(further::folder_of(&self.name));
+        let folder = layout::work(&self.program_home).join(further::folder_of(&self.name));
         !self.is_further() || folder.symlink_metadata().is_ok()
     }
 
     pub(super) fn log(&self) -> PathBuf {
         if self.is_one_off() {
-            files::one_off_log(&self.program_home)
+            layout::one_off_log(&self.program_home)
         } else if self.is_further() {
-            files::further_log(&self.program_home, &self.name)
+            layout::further_log(&self.program_home, &self.name)
         } else {
-            files::log(&self.program_home)
+            layout::log(&self.program_home)
         }
     }
 
@@ -222,7 +229,7 @@ impl Part {
         }
         part.plan.system = None;
         if part.image.is_some() {
-            part.plan.home = files::further(&self.program_home).join(ONE_OFF_FOLDER);
+            part.plan.home = layout::further(&self.program_home).join(ONE_OFF_FOLDER);
             part.plan.closed.push(self.program_home.clone());
         }
         Self { task: Some(Task::OneOff(words)), ..part }
@@ -271,7 +278,7 @@ impl Part {
         };
         let mut command = plan.load_modules(plan.rules(), &line)?;
         if let Some(Task::Script(script, _verb)) = &self.task {
-            let modules = files::agreed(&plan.home);
+            let modules = layout::agreed(&plan.home);
             fs::create_dir_all(&modules)
                 .and_then(|()| fs::write(modules.join(SCRIPT_FILE), script.text()))
                 .map_err(FilesError::at(&modules))?;
@@ -308,7 +315,7 @@ impl Part {
             Task::Script(script, verb) => (script, verb),
             Task::OneOff(words) => return Some(words.clone()),
         };
-        let path = files::agreed(self.plan.seen_home()).join(SCRIPT_FILE);
+        let path = layout::agreed(self.plan.seen_home()).join(SCRIPT_FILE);
         Some([script.interpreter(), vec![path.display().to_string(), (*verb).to_owned()]].concat())
     }
 
@@ -316,7 +323,7 @@ impl Part {
     fn list_state_folders(&self) -> String {
         let folders = match &self.image {
             Some(image) => image.folders.of_outermost_volumes(),
-            None => files::ROOTS.map(|root| self.plan.seen_home().join(root)).into(),
+            None => ROOTS.map(|root| self.plan.seen_home().join(root)).into(),
         };
         Vec::from_iter(folders.iter().map(|folder| folder.to_string_lossy())).join("\n")
     }
@@ -361,14 +368,15 @@ impl PreparedPart {
         let port = image.and_then(|image| image.port).unwrap_or(usual_port);
         let real_port = claimed_port.unwrap_or(port);
         let subnet = place.as_ref().and_then(|place| Some(place.own.as_ref()?.0.clone()));
-        image.iter().try_for_each(|image| image.command.restore_stop_signal())?;
-        let sandbox = Sandbox::of(plan, claimed.as_ref(), place, image)?;
+        image.iter().try_for_each(|image| restore_stop_signal(&image.command))?;
+        let sandbox =
+            crate::program::confinement::sandbox_of(plan, claimed.as_ref(), place, image)?;
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
         let behaviour = plan.behaviour();
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast =
             is_traced && behaviour.has_clock_file && !rules.has(Mechanism::FixedAddresses);
-        let clock_file = is_fast.then(|| ClockFile::create(rules)).and_then(Result::ok);
+        let clock_file = is_fast.then(|| ClockFile::create(rules.behaviour())).and_then(Result::ok);
         let has_library =
             clock_file.is_some() && behaviour.has_library && preload::write(&plan.home).is_ok();
         let system_watch = match &plan.system {
@@ -388,7 +396,7 @@ impl PreparedPart {
             folders,
             clock_file: clock_file.as_ref().map(ClockFile::path),
             timers,
-            opened: system_watch.is_some().then(|| files::opened(&plan.home)),
+            opened: system_watch.is_some().then(|| layout::opened(&plan.home)),
             ..plan.traced(image)
         });
         let job = self.job(port, traced, has_library)?;
@@ -405,7 +413,7 @@ impl PreparedPart {
             restartable: None,
             has_started: false,
             could_restart: image.is_some() && !plan.restarts_services(),
-            lock: files::lock(&plan.home),
+            lock: layout::lock(&plan.home),
             log: self.part.log(),
             clock_file,
             timeline: self.timeline.clone(),
@@ -431,7 +439,7 @@ impl PreparedPart {
             image: image.as_ref().map(|image| image.command.clone()),
             library: has_library.then(|| preload::path(plan.seen_home())),
             openssl_library: plan.write_openssl_library()?,
-            lock: files::lock(&plan.home),
+            lock: layout::lock(&plan.home),
             descriptors: rules.descriptors(),
             umask: behaviour.has_equal_files.then_some(folder::UMASK),
             traced,
@@ -462,7 +470,7 @@ impl PreparedPart {
             .envs(environment::variables(plan.seen_home(), port, plan.rules()))
             .envs(self.command.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
-            .current_dir(files::work(&plan.home))
+            .current_dir(layout::work(&plan.home))
             .stdout(writer.try_clone()?)
             .stderr(writer);
         if !self.part.is_one_off() {
@@ -482,8 +490,8 @@ impl ProgramPlan {
         let Some(agreed) = &self.agreed else {
             return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
         };
-        let seen = files::agreed(self.seen_home());
-        let folder = files::agreed(&self.home);
+        let seen = layout::agreed(self.seen_home());
+        let folder = layout::agreed(&self.home);
         let behaviour = rules.behaviour();
         let is_bare = behaviour.has_bare_node_options;
         let quotes = if is_bare { NodeQuotes::IfNeeded } else { NodeQuotes::Always };
@@ -506,7 +514,7 @@ impl ProgramPlan {
                 agreed::use_timed_clocks(&folder).map_err(FilesError::at(&folder))?;
             }
         } else if behaviour.separates_scripts {
-            let [folder, seen] = [&self.home, self.seen_home()].map(files::temporary);
+            let [folder, seen] = [&self.home, self.seen_home()].map(layout::temporary);
             prepared = prepared.counting_starts(&folder, &seen).map_err(FilesError::at(&folder))?;
         }
         Ok(prepared)
@@ -559,6 +567,6 @@ impl ProgramPlan {
         command
             .replace("{port}", &port.to_string())
             .replace("{i}", &self.number.to_string())
-            .replace("{dir}", &quote_for_shell(&files::work(self.seen_home()).to_string_lossy()))
+            .replace("{dir}", &quote_for_shell(&layout::work(self.seen_home()).to_string_lossy()))
     }
 }

@@ -2,11 +2,15 @@
 //!
 //! The tracer closes them. Without it, only the operator can, who therefore gets a warning.
 
-use crate::{
-    listener::{self, Listener, TCP, UDP},
-    program::{Mechanism, Notice, NoticeBoard, Profile, descendants::process_tree, port_range},
-};
+use crate::call::listeners;
 use quorate_client::Endpoint;
+use quorate_sandbox::{
+    Notice, NoticeBoard,
+    descendants::process_tree,
+    listener::{self, Listener, TCP, UDP},
+    port_range,
+};
+use quorate_version::{Mechanism, Profile};
 use std::{cell::LazyCell, collections::BTreeSet, fs, time::Duration};
 
 const EXTERNAL_PERIOD: Duration = Duration::from_secs(5);
@@ -48,13 +52,11 @@ fn sockets_below(guard: i32) -> BTreeSet<u64> {
     folders.flatten().flatten().flatten().filter_map(inode).collect()
 }
 
-impl NoticeBoard {
-    /// Warns once other machines can reach an instance that its operator runs on this one, and may
-    /// start later.
-    pub async fn watch_external(self, instance: Endpoint) {
-        while !listener::listeners_at(&instance).iter().any(Listener::is_reachable) {
-            tokio::time::sleep(EXTERNAL_PERIOD).await;
-        }
-        self.post(Notice::Reachable(None));
+/// Warns once other machines can reach an instance that its operator runs on this one, and may
+/// start later.
+pub async fn watch_external(board: NoticeBoard, instance: Endpoint) {
+    while !listeners::listeners_at(&instance).iter().any(Listener::is_reachable) {
+        tokio::time::sleep(EXTERNAL_PERIOD).await;
     }
+    board.post(Notice::Reachable(None));
 }

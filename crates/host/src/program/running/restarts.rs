@@ -1,6 +1,6 @@
 //! Starts a service again that has exited by itself, as Docker does.
 //!
-//! Logs replay through these rules, and those of `crates/host/src/program/restart_policy.rs`. They
+//! Logs replay through these rules, and those of `crates/version/src/restart_policy.rs`. They
 //! hold for images from edition 6 on, under `settle`. Nothing else fixes the moment of an exit.
 //!
 //! - **An exit.** It ends only its own image, and fails no switch. So does the crash of a server. A
@@ -29,11 +29,10 @@ use super::{
     timed,
     timeline::with_timers,
 };
-use crate::program::{
-    ProgramError, RestartPolicy, messages::GuardMessage, restart_policy::RestartSchedule,
-    sandbox::stop::Stopped,
-};
+use crate::program::ProgramError;
+use quorate_sandbox::{messages::GuardMessage, sandbox::stop::Stopped};
 use quorate_types::{Digest, UnixMillis};
+use quorate_version::{RestartPolicy, restart_policy::RestartSchedule};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 

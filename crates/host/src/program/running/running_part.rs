@@ -8,11 +8,13 @@ use super::{
 };
 use crate::program::{
     ProgramError,
+    versions::image::{OutsideWrites, carried::WorkerFiles},
+};
+use quorate_sandbox::{
     clock_file::ClockFile,
     messages::GuardMessage,
     port::ProgramPorts,
     sandbox::{self, stop::Stopped},
-    versions::image::{OutsideWrites, carried::WorkerFiles},
 };
 use quorate_system::Child;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};

@@ -4,19 +4,19 @@
 //! `note` the data before such a `save`, and `compare` it after the `load`.
 
 use super::{Health, Program, part::Part, timeline::with_timers, wiring::Wiring};
-use crate::{
-    program::{
-        Author, DumpRules, DumpScript, FilesError, Profile, ProgramError, ProgramPlan,
-        ScriptFailure,
-        files::{self, room::Room},
-        sandbox::{NOT_CONFINED, stop::Stopped},
-        versions::{
-            ProgramVersions,
-            image::further::{UsedFolders, remove_others},
-        },
+use crate::program::{
+    ProgramError, ProgramPlan, ScriptFailure, files,
+    versions::{
+        ProgramVersions,
+        image::further::{UsedFolders, remove_others},
     },
-    text::parse_digest,
 };
+use quorate_sandbox::{
+    Author,
+    sandbox::{guard::NOT_CONFINED, stop::Stopped},
+};
+use quorate_system::room::Room;
+use quorate_version::{DumpRules, DumpScript, FilesError, Profile, parse_digest};
 use std::{path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 

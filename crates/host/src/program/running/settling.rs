@@ -1,7 +1,7 @@
 //! The mechanism `settle`: a request waits until the program has finished the last one's work.
 
 use super::{health::Health, output::OutputProbe, running_part::RunningPart};
-use crate::program::{Notice, NoticeBoard, threads::Threads};
+use quorate_sandbox::{Notice, NoticeBoard, threads::Threads};
 use quorate_system::Child;
 use std::{
     collections::BTreeMap,
@@ -74,7 +74,7 @@ pub(super) struct Settler {
 impl Settler {
     pub(super) fn new(notices: NoticeBoard, health: Health) -> Self {
         Self {
-            threads: Threads::new(),
+            threads: Threads::default(),
             outputs: BTreeMap::new(),
             timeout: Timeout::default(),
             call_timeout: CALL_TIMEOUT,

@@ -5,8 +5,9 @@ use super::{
     mailbox::Mailbox,
     timeline::{ClockView, Pace, STOP_TIME, Timeline},
 };
-use crate::program::{Notice, ProgramPlan, messages::GuardMessage};
+use crate::program::ProgramPlan;
 use quorate_proof::sha256;
+use quorate_sandbox::{Notice, messages::GuardMessage};
 use quorate_types::{Digest, UnixMillis};
 use std::time::Duration;
 use tokio::time::Instant;

@@ -51,16 +51,17 @@ use super::{
     running_part::RunningPart,
     settling::{Settler, pause_after},
 };
-use crate::program::{
-    Notice, ProgramPlan,
+use crate::program::ProgramPlan;
+use quorate_replica::ticks::ProgramClock;
+use quorate_sandbox::{
+    Notice,
     clock_file::ClockFile,
-    edition::Behaviour,
     request_starts::{REQUEST_STEP, STEADY_OFFSET},
     timer_file::{LoggedTime, TimerFile, TimerOrder, TimerReport},
 };
-use quorate_replica::ticks::ProgramClock;
 use quorate_system::clock::since_epoch;
 use quorate_types::UnixMillis;
+use quorate_version::Behaviour;
 use std::{
     convert::Infallible,
     io,

@@ -1,18 +1,15 @@
 //! What the running version of a program changes in its calls.
 
 use crate::{
-    BodyRules,
     agreed::ProgramSecret,
-    program::{
-        Mechanism, NoticeBoard, Profile,
-        edition::Behaviour,
-        people::{CookieTable, Users, counts_cookies},
-    },
+    program::people::{CookieTable, Users, counts_cookies},
 };
 use quorate_proof::sha256;
 use quorate_replica::instance::CallLog;
+use quorate_sandbox::NoticeBoard;
 use quorate_system::locked;
 use quorate_types::Digest;
+use quorate_version::{Behaviour, BodyRules, Mechanism, Profile};
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},

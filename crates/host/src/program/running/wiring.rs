@@ -7,22 +7,25 @@
 //! | any other | the machine's | likewise |
 
 use super::{output::ProgramOutput, part::Part};
-use crate::{
-    listener::{self, Listener},
-    program::{
-        Author, InstanceAddress, Profile, ProgramError, ProgramPlan,
-        address::AddressSearch,
-        mail_file::MailFile,
-        port::{ExposedPorts, ProgramPorts},
-        sandbox::{
-            guard::ProcessRole,
-            network::{Inside, NetworkPlace, NetworkPlan},
-        },
-        subnet::{Peer, Position, Subnet},
-    },
+use crate::program::{
+    InstanceAddress, ProgramError, ProgramPlan, address::AddressSearch, confinement::machine,
 };
 use quorate_client::Endpoint;
+use quorate_sandbox::{
+    Author,
+    listener::{self, Listener},
+    mail_file::MailFile,
+    port::{ExposedPorts, ProgramPorts},
+    sandbox::{
+        guard::ProcessRole,
+        network::{NetworkPlace, NetworkPlan, inside::Inside},
+    },
+};
 use quorate_system::Child;
+use quorate_version::{
+    Mechanism,
+    subnet::{Peer, Position, Subnet},
+};
 use std::{
     collections::BTreeMap,
     io,
@@ -118,7 +121,7 @@ impl Wiring {
             wiring.mail_file = mail_file.transpose().map_err(|error| plan.start_error(&error))?;
             let network = NetworkPlan::Own(subnet.clone());
             wiring.holder = Some(Holder::start(plan, network, wiring.mail_file.as_ref()).await?);
-            Profile::note_own_network();
+            machine::note_own_network();
             wiring.images_by_port = parts.iter().flat_map(Part::named_ports).collect();
             wiring.subnet = Some(subnet);
             return Ok(wiring);
@@ -150,7 +153,10 @@ impl Wiring {
         let wire = || {
             let mut claimed = None;
             if !self.has_own_network() {
-                let ports = ProgramPorts::claim(part.plan.rules(), is_worker)?;
+                let rules = part.plan.rules();
+                let agrees_ports = rules.has(Mechanism::Trace) && rules.behaviour().agrees_ports;
+                let ports =
+                    ProgramPorts::claim(agrees_ports.then_some(rules.own_ports.len()), is_worker)?;
                 claimed = Some(ports.sharing(&self.exposed, &part.exposed));
             }
             let place = |holder: &Holder| holder.inside.place(self.position_of(part));

@@ -4,14 +4,12 @@ use super::{
     FETCH_FILE, KEPT_PREFIX, KeptStates, PackedState, STATE_PREFIX, has_hash, open_bytes,
     packed::{StateBytes, hash_packed, read_head},
 };
-use crate::program::{
-    FilesError,
-    files::{copy_all, remove},
-};
+use crate::program::files::{copy_all, remove};
 use quorate_replica::checkpoints::signatures::StateSignatures;
 use quorate_rollup::units::Position;
 use quorate_system::files::{ignore_not_found, make_folder, write};
 use quorate_types::{Digest, UnixMillis, Wire as _};
+use quorate_version::FilesError;
 use std::{
     fs::{self, File},
     io::{self, Read as _},

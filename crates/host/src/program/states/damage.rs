@@ -10,12 +10,12 @@ use super::{
     packed::pack,
 };
 use crate::program::{
-    FilesError,
-    files::{hash_file, remove},
+    files::remove,
     store_folder::{damage_warning, shows_damage},
 };
 use quorate_gateway::ProgramWarning;
-use quorate_system::locked;
+use quorate_system::{entries::hash_file, locked};
+use quorate_version::FilesError;
 use std::{
     fs, io,
     path::{Path, PathBuf},

@@ -17,10 +17,11 @@ mod volumes;
 pub(crate) use stranded::StrandedFiles;
 
 use super::{KeptStates, folder::FolderIndex, served::ServedFiles};
-use crate::program::{FilesError, versions::image::further};
+use crate::program::versions::image::further;
 use folders::ProgramFolders;
 use quorate_gateway::RemovedFiles;
 use quorate_types::Digest;
+use quorate_version::FilesError;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Component, Path, PathBuf},

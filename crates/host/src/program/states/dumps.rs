@@ -41,16 +41,14 @@ use super::{
     spare::StoreSpare,
     start::KeptState,
 };
-use crate::program::{
-    DumpRules, FilesError, Profile, ProgramPlan,
-    files::{self, ROOTS},
-};
+use crate::program::{ProgramPlan, files};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::{
     files::{make_folder, rename, sync_parent},
     locked,
 };
 use quorate_types::{Digest, Index};
+use quorate_version::{DumpRules, FilesError, Profile, layout::ROOTS};
 use std::{
     fs, io,
     path::{Path, PathBuf},

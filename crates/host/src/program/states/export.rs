@@ -9,9 +9,13 @@
 
 use super::{KeptStates, retire::lock_folder};
 use crate::program::{
-    FilesError,
-    files::{self, ROOTS, copy_all, room::Room},
+    files::{self, copy_all},
     store_folder::shows_damage,
+};
+use quorate_system::{entries, room::Room};
+use quorate_version::{
+    FilesError,
+    layout::{self, ROOTS},
 };
 use std::{
     ffi::OsString,
@@ -49,7 +53,7 @@ impl ExportFolder {
                 Err(TryLockError::WouldBlock) => return Ok(None),
                 locked => locked?,
             }
-            files::remove_written(&path)?;
+            entries::remove_written(&path)?;
             Ok(Some(Self { path: path.clone(), _lock: lock }))
         };
         lock().map_err(FilesError::at(&path))
@@ -108,13 +112,13 @@ impl ExportFolder {
         files::wait_for_previous(&home)?;
         let roots = ROOTS.map(|root| (home.join(root), to.join(root)));
         let overlay_of = |(name, home): (OsString, PathBuf)| {
-            (files::changes(&home), to.join(OVERLAYS).join(name))
+            (layout::changes(&home), to.join(OVERLAYS).join(name))
         };
         let overlays = self.images().into_iter().map(overlay_of);
         for (folder, copy) in
             roots.into_iter().chain(overlays.filter(|(folder, _)| folder.is_dir()))
         {
-            files::restore_folder_permissions(&folder);
+            entries::restore_folder_permissions(&folder);
             // A whiteout is a device, which no copy has.
             copy_all(&folder, &copy).map_err(FilesError::at(&folder))?;
         }
@@ -129,7 +133,7 @@ impl ExportFolder {
         let version = newest.or(store.versions().stored_first());
         let rules = version.and_then(|version| store.versions().rules_of(&version));
         let name = rules.and_then(|rules| rules.image?.name).unwrap_or("program".to_owned());
-        let further = fs::read_dir(files::further(&home)).into_iter().flatten().flatten();
+        let further = fs::read_dir(layout::further(&home)).into_iter().flatten().flatten();
         let mut all = Vec::from_iter(further.map(|entry| (entry.file_name(), entry.path())));
         all.push((name.into(), home));
         all
@@ -139,7 +143,7 @@ impl ExportFolder {
 impl Drop for ExportFolder {
     fn drop(&mut self) {
         // The replica removes a leftover.
-        let _ = files::remove_written(&self.path);
+        let _ = entries::remove_written(&self.path);
     }
 }
 

@@ -16,14 +16,12 @@ use super::{
     packed::{PATH_BYTES_MAX, is_below_roots},
     stamps::{ContentIds, HashCache},
 };
-use crate::program::{
-    edition::Behaviour,
-    files::{self, ROOTS, has_pid_name, is_local_name, is_pid_file, is_same},
-};
+use crate::program::files::{has_pid_name, is_local_name, is_pid_file, is_same};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;
-use quorate_system::files::short;
+use quorate_system::{entries, files::short};
 use quorate_types::Digest;
+use quorate_version::{Behaviour, layout::ROOTS};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
@@ -107,7 +105,7 @@ fn list(folder: &Path, root: &str, behaviour: Behaviour) -> io::Result<Listing> 
             return Err(io::Error::other(reason));
         }
         if metadata.is_dir() && !is_local_name(&name, behaviour) {
-            files::restore_permissions(&path, 0o700);
+            entries::restore_permissions(&path, 0o700);
             for entry in fs::read_dir(short(&path)?)? {
                 let entry = entry?;
                 let last = entry.file_name();
@@ -166,7 +164,7 @@ impl FolderIndex {
         let mut times = Vec::new();
         for (name, (path, metadata)) in &found {
             if metadata.mode() & 0o400 == 0 {
-                files::restore_permissions(path, 0o400);
+                entries::restore_permissions(path, 0o400);
             }
             let names = &names[&(metadata.dev(), metadata.ino())];
             let kind = match shipped.get(name) {

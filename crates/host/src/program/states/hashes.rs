@@ -7,12 +7,12 @@ use super::{
     packed::pack,
     stamps::{ContentIds, HashCache},
 };
-use crate::program::{
-    FilesError,
-    files::{self, hash_file},
+use quorate_system::{
+    entries::hash_file,
+    files::{ignore_not_found, short, sync_parent},
 };
-use quorate_system::files::{ignore_not_found, short, sync_parent};
 use quorate_types::Digest;
+use quorate_version::{FilesError, layout};
 use std::{fs, io, path::Path};
 use tracing::warn;
 
@@ -56,8 +56,8 @@ impl KeptStates {
     /// Forgets which files are copies of each other, and their hashes.
     pub(super) fn forget_stamps(&self) -> io::Result<()> {
         let homes = ["program", "read-program"].map(|name| self.path().with_file_name(name));
-        let folders = self.all_kept().chain(homes).chain([files::spare(self.path())]);
-        let tables = folders.map(|other| files::stamps(&other));
+        let folders = self.all_kept().chain(homes).chain([layout::spare(self.path())]);
+        let tables = folders.map(|other| layout::stamps(&other));
         tables
             .chain([self.path().join(HASHES_FILE)])
             .try_for_each(|table| ignore_not_found(fs::remove_file(table)))

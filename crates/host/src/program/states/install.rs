@@ -8,12 +8,13 @@ use super::{
     retire::lock_folder,
 };
 use crate::program::{
-    FilesError, Profile, ProgramPlan,
+    ProgramPlan,
     files::{self, copy_all, copy_entry, is_same, list_files},
     plan::InheritedFiles,
     versions::linked,
 };
-use quorate_system::files::short;
+use quorate_system::{entries, files::short};
+use quorate_version::{FilesError, Profile, layout};
 use std::{fs, io, path::Path, time::SystemTime};
 
 impl ProgramPlan {
@@ -56,7 +57,7 @@ impl InheritedFiles {
         rules: &Profile,
     ) -> Result<(), FilesError> {
         let _lock = lock_folder(&self.kept)?;
-        let spare = files::spare(home);
+        let spare = layout::spare(home);
         files::keep_as_spare(home)?;
         files::recreate(home, None, time)?;
         if let Some(stored) = &self.spare {
@@ -68,7 +69,7 @@ impl InheritedFiles {
             // A part of a copy must not keep a full disk full.
             let _ = files::recreate(home, None, time);
         }
-        filled.and(files::remove_written(&spare).map_err(FilesError::at(&spare)))
+        filled.and(entries::remove_written(&spare).map_err(FilesError::at(&spare)))
     }
 
     fn fill(
@@ -98,11 +99,11 @@ impl InheritedFiles {
         new_files: &Path,
         time: Option<SystemTime>,
     ) -> Result<(), FilesError> {
-        let work = files::work(home);
+        let work = layout::work(home);
         let to_error = FilesError::at(home);
         let Some(shipped) = &self.shipped else { return files::copy(new_files, &work, time) };
         copy_all(&self.kept.join("work"), &work).map_err(&to_error)?;
-        copy_all(&self.kept.join("home"), &files::user_home(home)).map_err(&to_error)?;
+        copy_all(&self.kept.join("home"), &layout::user_home(home)).map_err(&to_error)?;
         // A fetched state has no unchanged shipped files, and their version may be missing here.
         let shipped_paths =
             if shipped.exists() { list_files(shipped).map_err(&to_error)? } else { Vec::new() };
@@ -135,12 +136,12 @@ fn set_all_times(folder: &Path, time: SystemTime) -> io::Result<()> {
             let kind = entry.file_type()?;
             if kind.is_dir() {
                 folders.push(path);
-            } else if kind.is_file() && !files::is_python(&path) {
+            } else if kind.is_file() && !layout::is_python(&path) {
                 // A file that the program has made inaccessible cannot show in a response.
-                let _ = files::set_time(&path, time);
+                let _ = entries::set_time(&path, time);
             }
         }
         visited.push(folder);
     }
-    visited.iter().try_for_each(|folder| files::set_time(folder, time))
+    visited.iter().try_for_each(|folder| entries::set_time(folder, time))
 }

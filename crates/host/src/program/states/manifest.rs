@@ -3,10 +3,11 @@
 //! A state's `note` ends with one byte, and with the version that wrote the files unless that byte
 //! is 0. It is 1 for a program's files, 2 if those are due for a dump, and 3 for a dump.
 
-use crate::program::{FilesError, files::sync_all};
+use crate::program::files::sync_all;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::files::write;
 use quorate_types::{Digest, Index, UnixMillis, Wire as _};
+use quorate_version::FilesError;
 use std::{fs, io, path::Path};
 
 /// What a state's files are.

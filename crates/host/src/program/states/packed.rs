@@ -28,10 +28,7 @@ use super::{
     kept_layer,
     manifest::Manifest,
 };
-use crate::program::{
-    FilesError,
-    files::{Holes, ROOTS, hash_entry, is_same, may_be_local, write_sparsely},
-};
+use crate::program::files::{Holes, hash_entry, is_same, may_be_local, write_sparsely};
 use borsh::{BorshDeserialize, BorshSerialize};
 use layout::{Piece, copy_exactly};
 use quorate_replica::checkpoints::{
@@ -39,6 +36,7 @@ use quorate_replica::checkpoints::{
 };
 use quorate_system::files::short;
 use quorate_types::{Digest, Sha256};
+use quorate_version::{FilesError, layout::ROOTS};
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -312,7 +310,8 @@ pub(crate) fn is_below_roots(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::{files::hash_file, states::manifest::Form};
+    use crate::program::states::manifest::Form;
+    use quorate_system::entries::hash_file;
     use quorate_types::{Index, UnixMillis};
 
     fn manifest() -> Manifest {

@@ -8,10 +8,10 @@ use super::{
     manifest::{Manifest, read_manifest},
     served::ServedFiles,
 };
-use crate::program::{FilesError, files};
 use quorate_gateway::ProgramWarning;
-use quorate_system::files::rename;
+use quorate_system::{entries, files::rename};
 use quorate_types::Index;
+use quorate_version::FilesError;
 use std::{fs, io};
 use tracing::warn;
 
@@ -57,7 +57,7 @@ impl KeptStates {
                 self.served().keep_contradicted(&folder, from)?;
             } else {
                 let unfinished = self.store.unfinished_folder()?;
-                rename(&folder, &unfinished).and_then(|()| files::remove_written(&unfinished))?;
+                rename(&folder, &unfinished).and_then(|()| entries::remove_written(&unfinished))?;
             }
             self.forget_states_in(&folder)?;
         }

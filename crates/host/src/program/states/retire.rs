@@ -4,9 +4,12 @@
 //! reads it. Readers hold a lock, because a backup runs in another process.
 
 use super::{KeptStates, kept_layer, manifest::read_manifest, spare::StoreSpare};
-use crate::program::{FilesError, files};
-use quorate_system::files::{ignore_not_found, rename};
+use quorate_system::{
+    entries,
+    files::{ignore_not_found, rename},
+};
 use quorate_types::Index;
+use quorate_version::FilesError;
 use std::{
     fs::{self, File, TryLockError},
     io,
@@ -71,7 +74,7 @@ impl KeptStates {
 
     /// Removes a folder that does not count, and any layout that still names it.
     pub(super) fn remove_kept(&self, folder: &Path) -> Result<(), FilesError> {
-        let removed = self.forget_states_in(folder).and_then(|()| files::remove_written(folder));
+        let removed = self.forget_states_in(folder).and_then(|()| entries::remove_written(folder));
         removed.map_err(FilesError::at(folder))
     }
 
@@ -142,7 +145,7 @@ impl KeptStates {
         if self.has_kept_state() && fs::rename(folder, &moved).is_ok() {
             self.spare().replace(&moved)
         } else {
-            files::remove_written(folder)
+            entries::remove_written(folder)
         }
     }
 

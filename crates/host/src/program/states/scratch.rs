@@ -15,12 +15,11 @@ use super::{
     retire::{FolderLock, lock_folder},
     start::KeptState,
 };
-use crate::program::{
-    Author, DumpRules, FilesError, NoticeBoard, Profile, ProgramPlan,
-    files::{self, ROOTS},
-    versions::image::adopted::AdoptedFolder,
-};
+use crate::program::{ProgramPlan, files, versions::image::adopted::AdoptedFolder};
+use quorate_sandbox::{Author, NoticeBoard};
+use quorate_system::entries;
 use quorate_types::{Digest, Index, UnixMillis, Wire as _};
+use quorate_version::{DumpRules, FilesError, Profile, layout::ROOTS};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -54,7 +53,7 @@ fn dump_beside(home: &Path) -> PathBuf {
 
 /// A program may have locked its folders.
 fn remove(folder: &Path) -> Result<(), FilesError> {
-    files::remove_written(folder).map_err(FilesError::at(folder))
+    entries::remove_written(folder).map_err(FilesError::at(folder))
 }
 
 impl ScratchFiles {

@@ -13,12 +13,18 @@
 
 use super::bug::{StateBug, seeded};
 use crate::program::{
-    FilesError,
-    files::{self, ROOTS, sync_all},
+    files::{self, sync_all},
     states::KeptStates,
 };
-use quorate_system::files::{make_folder, rename, sync_parent, write};
+use quorate_system::{
+    entries,
+    files::{make_folder, rename, sync_parent, write},
+};
 use quorate_types::Index;
+use quorate_version::{
+    FilesError,
+    layout::{self, ROOTS},
+};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -47,7 +53,7 @@ impl ServedFiles {
         files::wait_for_previous(&self.home)?;
         KeptStates::beside(&self.home).undo_unfinished_switch(&self.home)?;
         // A file system that failed may have lost data that was never synced, and kept its stamps.
-        let _ = fs::remove_file(files::stamps(&self.home));
+        let _ = fs::remove_file(layout::stamps(&self.home));
         self.move_and_mark().map_err(FilesError::at(&self.home))
     }
 
@@ -65,8 +71,8 @@ impl ServedFiles {
             let to = previous.join(name);
             if from.try_exists()? {
                 make_folder(&previous)?;
-                files::remove_written(&to)?;
-                files::restore_permissions(&from, 0o700);
+                entries::remove_written(&to)?;
+                entries::restore_permissions(&from, 0o700);
                 fs::rename(from, to)?;
             }
         }

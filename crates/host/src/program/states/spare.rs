@@ -1,7 +1,9 @@
 //! Keeps one outdated folder in the store, whose files the next start reuses.
 
-use crate::program::{FilesError, files, store_folder::StoreFolder};
+use crate::program::store_folder::StoreFolder;
+use quorate_system::entries;
 use quorate_types::Index;
+use quorate_version::{FilesError, layout};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     fs, io,
@@ -18,7 +20,7 @@ pub(super) struct StoreSpare<'a> {
 
 impl<'a> StoreSpare<'a> {
     pub(super) fn of(store: &'a StoreFolder) -> Self {
-        Self::at(store, files::spare(store.path()))
+        Self::at(store, layout::spare(store.path()))
     }
 
     /// Returns another folder that is replaced and erased in the same way.
@@ -32,7 +34,7 @@ impl<'a> StoreSpare<'a> {
             // If this fails too, the older spare stays.
             let _ = renameat_with(CWD, folder, CWD, &self.path, RenameFlags::EXCHANGE);
         }
-        files::remove_written(folder)
+        entries::remove_written(folder)
     }
 
     /// Like [`Self::replace`], with what was the state before this entry.

@@ -12,10 +12,12 @@
 //!
 //! The files `stamps`, `file-hashes` and `shipped-hashes` are caches, whose loss costs only time.
 
-use crate::program::files::{STAMPS_FILE, hash_entry, hash_file};
+use crate::program::files::hash_entry;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
+use quorate_system::entries::hash_file;
 use quorate_types::Digest;
+use quorate_version::layout::STAMPS_FILE;
 use rustix::time::{ClockId, clock_gettime};
 use std::{
     collections::BTreeMap,

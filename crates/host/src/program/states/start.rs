@@ -7,10 +7,11 @@ use super::{
     manifest::{Form, Manifest, read_manifest},
     packed::read_head,
 };
-use crate::program::{FilesError, Profile, ProgramPlan, files, plan::InheritedFiles};
+use crate::program::{ProgramPlan, plan::InheritedFiles};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::{FilesError, Profile, layout};
 use std::{
     collections::BTreeSet,
     io::{self, Cursor},
@@ -173,7 +174,7 @@ impl KeptStates {
             once,
             kept: kept.folder.clone(),
             shipped: kept.shipped.as_ref().map(files),
-            spare: Some(files::spare(self.path())),
+            spare: Some(layout::spare(self.path())),
             loaders: (kept.form == Form::Dump)
                 .then(|| self.scripts_of(&start.version).unwrap_or_default()),
         });

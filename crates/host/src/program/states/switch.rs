@@ -10,15 +10,16 @@ use super::{
     retire::lock_folder,
     stamps::HashCache,
 };
-use crate::program::{
-    FilesError, Profile,
-    files::{self, ROOTS},
-};
+use crate::program::files;
 use quorate_system::{
     files::{make_folder, rename},
     locked,
 };
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::{
+    FilesError, Profile,
+    layout::{self, ROOTS},
+};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -110,7 +111,8 @@ impl KeptStates {
                     let empty = Manifest { next, time, version, shipped: None, form: Form::Files };
                     write_manifest(&folder, &empty)?;
                 }
-                for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
+                for (from, to) in [(layout::work(home), "work"), (layout::user_home(home), "home")]
+                {
                     fs::rename(from, folder.join(to)).map_err(&to_error)?;
                 }
                 self.write_index(home, &folder, start).map_err(&to_error)?;
@@ -200,7 +202,7 @@ impl KeptStates {
             fs::write(kept.join(BY_FILE_MARK), "")?;
         }
         // Without stamps, the files are read.
-        let _ = fs::rename(files::stamps(home), files::stamps(kept));
+        let _ = fs::rename(layout::stamps(home), layout::stamps(kept));
         let previous = start.kept.as_ref().map(|it| FolderIndex::read(&it.folder)).transpose()?;
         FolderIndex::scan(
             kept,
@@ -215,10 +217,10 @@ impl KeptStates {
     #[cfg(any(test, feature = "fixtures"))]
     pub fn kept_for_test(home: &Path, next: u64, text: &str) -> Self {
         let states = Self::beside(home);
-        for folder in [files::work(home), files::user_home(home)] {
+        for folder in [layout::work(home), layout::user_home(home)] {
             fs::create_dir_all(folder).unwrap();
         }
-        fs::write(files::work(home).join("shop.db"), text).unwrap();
+        fs::write(layout::work(home).join("shop.db"), text).unwrap();
         let (version, _) = states.versions().add("run", None).unwrap();
         let start = StartPoint::genesis(version);
         let state = NextState {

@@ -1,10 +1,14 @@
 use super::*;
 use crate::program::{
-    Profile, ProgramPlan,
-    files::{self, PYTHON_CACHE, copy_all, list_files},
+    ProgramPlan,
+    files::{copy_all, list_files},
     store_folder::UNFINISHED_PREFIX,
 };
 use quorate_types::UnixMillis;
+use quorate_version::{
+    Profile,
+    layout::{self, PYTHON_CACHE},
+};
 use std::{
     os::unix::fs::{PermissionsExt as _, symlink},
     time::Duration,
@@ -36,11 +40,11 @@ fn plan_in(folder: &Path) -> ProgramPlan {
         gate_port: None,
         notices: Default::default(),
         author: Default::default(),
-        exceptions: crate::program::SandboxExceptions::default(),
+        exceptions: quorate_sandbox::SandboxExceptions::default(),
         variables: Vec::new(),
         agreed: None,
         start_timeout: Duration::from_secs(1),
-        readiness: crate::program::Readiness::default(),
+        readiness: quorate_version::Readiness::default(),
         checkpoint_entries: None,
     }
 }
@@ -84,7 +88,7 @@ impl Fixture {
 
     /// Returns the name and the text of each file in the working directory.
     fn work(&self) -> Vec<(String, String)> {
-        let work = files::work(&self.plan.home);
+        let work = layout::work(&self.plan.home);
         let mut all: Vec<_> = list_files(&work)
             .unwrap()
             .into_iter()
@@ -98,7 +102,7 @@ impl Fixture {
     }
 
     fn program_writes(&self, name: &str, text: &str) {
-        fs::write(files::work(&self.plan.home).join(name), text).unwrap();
+        fs::write(layout::work(&self.plan.home).join(name), text).unwrap();
     }
 }
 
@@ -203,7 +207,7 @@ fn a_crash_between_two_versions_leaves_one_of_them() {
     // The folder was moved, but the manifest was not written.
     let unfinished = fixture.states.path().join("kept-4");
     fs::create_dir(&unfinished).unwrap();
-    fs::rename(files::work(&fixture.plan.home), unfinished.join("work")).unwrap();
+    fs::rename(layout::work(&fixture.plan.home), unfinished.join("work")).unwrap();
     fs::create_dir(fixture.states.path().join("unfinished-3")).unwrap();
     fixture.states.remove_unfinished();
     assert!(!fixture.states.path().join("unfinished-3").exists());
@@ -277,7 +281,7 @@ pub(super) fn replica(edition: u8) -> Fixture {
 pub(super) fn checkpoint(Fixture { states, plan, .. }: &Fixture, next: u64, text: &str) {
     let start = states.start_point(plan).unwrap();
     states.plan(&start, plan).unwrap().create_folder(None).unwrap();
-    fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
+    fs::write(layout::work(&plan.home).join("shop.db"), text).unwrap();
     let state = NextState {
         dump: DumpOrder::None,
         next: Index(next),
@@ -396,7 +400,7 @@ fn an_erasure_reaches_the_files_of_a_killed_switch_once_a_later_state_has_replac
 fn a_spare_of_unknown_age_is_erased_at_once() {
     let replica = replica(3);
     checkpoint(&replica, 9, "deleted");
-    let spare = files::spare(replica.states.path());
+    let spare = layout::spare(replica.states.path());
     fs::create_dir_all(spare.join("work")).unwrap();
     replica.states.erase_before(Index(0)).unwrap();
     assert!(!spare.exists());

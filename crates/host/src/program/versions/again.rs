@@ -1,8 +1,8 @@
 //! Copies a version under another hash. Deploying the copy is a checkpoint on demand.
 
 use super::{ProgramVersions, hash_files, hash_version};
-use crate::program::{FilesError, Profile};
 use quorate_types::Digest;
+use quorate_version::{FilesError, Profile};
 use std::{fs, io};
 
 /// The values of [`Profile::again`].

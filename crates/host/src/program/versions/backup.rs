@@ -2,15 +2,10 @@
 //! never changes, apart from its readiness.
 
 use super::{FIRST_FILE, ProgramVersions, READY_FILE, linked, system_record, version_digest};
-use crate::{
-    program::{
-        FilesError,
-        files::{PYTHON_CACHE, copy_all, copy_entry, list_entries},
-    },
-    text::parse_digest,
-};
+use crate::program::files::{copy_all, copy_entry, list_entries};
 use quorate_system::files::ignore_not_found;
 use quorate_types::Digest;
+use quorate_version::{FilesError, layout::PYTHON_CACHE, parse_digest};
 use std::{
     fs, io,
     path::{Path, PathBuf},

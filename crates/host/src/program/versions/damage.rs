@@ -1,12 +1,10 @@
 //! Sets damaged versions and roots aside, so that nothing starts from them.
 
 use super::{ProgramVersions, hash_files, hash_version};
-use crate::program::{
-    FilesError, Profile, parse_digest,
-    store_folder::{damage_warning, shows_damage},
-};
+use crate::program::store_folder::{damage_warning, shows_damage};
 use quorate_gateway::ProgramWarning;
 use quorate_types::Digest;
+use quorate_version::{FilesError, Profile, parse_digest};
 use std::{fs, io};
 
 pub(super) const VERSION_DAMAGED: &str = "version-damaged";
@@ -38,7 +36,9 @@ impl ProgramVersions {
         self.drop_damaged_bundle(&rules)?;
         for root in rules.root_ids() {
             let archive = self.roots().archive(root).path;
-            if archive.exists() && shows_damage(root.check(&archive).and(Ok(true))) {
+            if archive.exists()
+                && shows_damage(quorate_image::root::check_stored(root, &archive).and(Ok(true)))
+            {
                 self.store.set_aside(&archive, VERSION_DAMAGED)?;
             }
             self.roots().remove_unpacked(root)?;

@@ -2,12 +2,13 @@
 
 use super::{FIRST_FILE, ProgramVersions, Unhashed, hash_files, hash_version};
 use crate::program::{
-    FilesError, Profile, ProgramPlan,
+    ProgramPlan,
     files::{copy_files, remove},
 };
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::files::{make_folder, write};
 use quorate_types::{Digest, Wire as _};
+use quorate_version::{FilesError, Profile};
 use std::{fs, io, path::Path};
 
 const FILES_HASH_FILE: &str = "files-hash";

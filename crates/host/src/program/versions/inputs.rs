@@ -3,15 +3,12 @@
 
 use super::{
     ProgramVersions,
-    image::{
-        ImageStart,
-        further::{FurtherStart, check_ports},
-    },
+    image::{ImageStart, further::FurtherStart},
 };
-use crate::program::{
-    Bundle, DumpScript, FilesError, Profile, ProgramPlan, RootId, store_folder::UNFINISHED_PREFIX,
-};
+use crate::program::{ProgramPlan, store_folder::UNFINISHED_PREFIX};
+use quorate_image::check_ports;
 use quorate_types::Digest;
+use quorate_version::{Bundle, DumpScript, FilesError, Profile, RootId};
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// One of them.

@@ -5,12 +5,11 @@
 //! copied to `FILES.linked/PATH`. Only `node_modules` is hashed: a virtual environment or a
 //! repository differs between machines.
 
-use crate::program::{
-    FilesError,
-    files::{self, copy_entry, hash_entry, list_files},
-};
+use crate::program::files::{self, copy_entry, hash_entry, list_files};
 use quorate_proof::sha256;
+use quorate_system::entries;
 use quorate_types::Digest;
+use quorate_version::{FilesError, layout::VENV_MARKER};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
@@ -281,8 +280,7 @@ impl LinkedFiles {
                     copy_entry(from, &to)?;
                     let above =
                         name.parent().filter(|it| it.ends_with("bin")).and_then(Path::parent);
-                    let is_venv =
-                        |it: &&Path| self.entries.contains_key(&it.join(files::VENV_MARKER));
+                    let is_venv = |it: &&Path| self.entries.contains_key(&it.join(VENV_MARKER));
                     if let Some(venv) = above.filter(is_venv)
                         && *bytes < 1 << 20
                     {
@@ -310,7 +308,7 @@ fn repoint_script(path: &Path, venv: &Path) -> io::Result<()> {
         ref lines if path.ends_with("activate") => {
             let own = format!(
                 "VIRTUAL_ENV=\"$HOME/../work/\"{}\n",
-                crate::text::quote_for_shell(&venv.to_string_lossy())
+                quorate_version::quote_for_shell(&venv.to_string_lossy())
             );
             let repoint = |line: &&str| match line.split_once("VIRTUAL_ENV=") {
                 Some((start, old)) if old.trim_start_matches(['"', '\'']).starts_with('/') => {
@@ -322,7 +320,7 @@ fn repoint_script(path: &Path, venv: &Path) -> io::Result<()> {
         }
         _ => return Ok(()),
     };
-    files::restore_permissions(path, 0o600);
+    entries::restore_permissions(path, 0o600);
     fs::write(path, new)
 }
 

@@ -1,9 +1,9 @@
 //! Copies a version with an operators' command. Deploying the copy runs that command.
 
 use super::ProgramVersions;
-use crate::program::{FilesError, OneOff, Profile};
 use quorate_system::files::write;
 use quorate_types::Digest;
+use quorate_version::{FilesError, OneOff, Profile};
 use std::fs;
 
 /// The file with the number of the last command that the operator knows.

@@ -9,16 +9,17 @@ mod folder;
 mod tests;
 
 use super::{FIRST_FILE, ProgramVersions, READY_FILE, inputs::Input};
-use crate::program::{
-    DumpScript, EnvFile, FilesError, Readiness,
-    files::{remove_written, sync_all},
-};
+use crate::program::files::sync_all;
 use quorate_replica::checkpoints::{
     PART_BYTES,
     versions::{self, NoOffer, Offer, Piece, PieceName},
 };
-use quorate_system::files::{make_folder, rename, short, write};
+use quorate_system::{
+    entries::remove_written,
+    files::{make_folder, rename, short, write},
+};
 use quorate_types::{Digest, Sha256, Wire as _};
+use quorate_version::{DumpScript, EnvFile, FilesError, Readiness};
 use std::{
     fs::{self, File},
     io::{self, BufReader, Write as _},
@@ -234,7 +235,9 @@ impl ProgramVersions {
         match self.input_of(version, hash) {
             Some(input @ Input::Root { id, .. }) => {
                 self.store.create_once(&self.input_path(input), |new| {
-                    id.check(path).and_then(|()| rename(path, new)).map_err(FilesError::at(path))
+                    quorate_image::root::check_stored(id, path)
+                        .and_then(|()| rename(path, new))
+                        .map_err(FilesError::at(path))
                 })
             }
             Some(Input::Variables(_)) => self.add_env_file(hash, &EnvFile::read(path)?),

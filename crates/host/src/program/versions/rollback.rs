@@ -4,8 +4,8 @@
 //! replaces, such as a raised edition or a new volume.
 
 use super::{ProgramVersions, hash_files, rules::find_missing};
-use crate::program::{FilesError, Profile, ProfileChange};
 use quorate_types::Digest;
+use quorate_version::{FilesError, Profile, ProfileChange};
 use std::{fs, io};
 
 /// The parts of two versions that are compared.

@@ -1,8 +1,8 @@
 //! Decides which rules a deployed version gets.
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
-use crate::program::{Change, FilesError, Mechanism, Profile, ProfileChange};
 use quorate_types::Digest;
+use quorate_version::{Change, FilesError, Mechanism, Profile, ProfileChange};
 use std::{fs, io, path::Path};
 
 /// What a replica that lacks a version learns from other members.

@@ -7,11 +7,9 @@ use super::{
     commands::link_commands,
     linked::{self, LinkedFiles},
 };
-use crate::program::{
-    FilesError, Profile,
-    files::{LINKED, list_files, remove},
-};
+use crate::program::files::{list_files, remove};
 use quorate_types::Digest;
+use quorate_version::{FilesError, Profile, layout::LINKED};
 use std::{
     io,
     path::{Path, PathBuf},

@@ -10,12 +10,12 @@
 //! and a backup runs in another process.
 
 use super::ProgramVersions;
-use crate::{
-    program::{FilesError, Profile, files::remove_written},
-    text::parse_digest,
+use quorate_system::{
+    entries::remove_written,
+    files::{ignore_not_found, make_folder, rename, write},
 };
-use quorate_system::files::{ignore_not_found, make_folder, rename, write};
 use quorate_types::{Digest, Index, UnixMillis};
+use quorate_version::{FilesError, Profile, parse_digest};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
@@ -180,7 +180,8 @@ fn hashed_entries(folder: &Path) -> io::Result<Vec<(Digest, PathBuf)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::{EnvFile, states::tests::Fixture};
+    use crate::program::states::tests::Fixture;
+    use quorate_version::EnvFile;
 
     const WEEK: u64 = UNUSED_MS_MAX;
 

@@ -4,7 +4,7 @@ use crate::{link::Links, status::NodeStatus};
 use quorate_host::{
     DEPLOY_MISSING, InstanceMetrics,
     program::{
-        FilesError, KernelFeatures, ProgramPlan,
+        ProgramPlan,
         versions::{IncomingPiece, ProgramVersions, UNKNOWN_FIRST},
     },
 };
@@ -14,7 +14,9 @@ use quorate_replica::checkpoints::{
         FetchProgress, NoOffer, Offer, PieceName, VersionEffect, VersionFetch, VersionInput, Wanted,
     },
 };
+use quorate_sandbox::KernelFeatures;
 use quorate_types::{Committee, Digest, ReplicaId};
+use quorate_version::FilesError;
 use std::{
     sync::Arc,
     time::{Duration, Instant},

@@ -1,12 +1,13 @@
 //! Answers the peers' questions about versions, and sends them parts. It blocks on files.
 
 use quorate_host::program::{
-    ProgramPlan, Readiness,
+    ProgramPlan,
     versions::{OpenPiece, ProgramVersions},
 };
 use quorate_replica::checkpoints::versions::{NoOffer, Offer, PieceName, VersionMessage, Wanted};
 use quorate_system::locked;
 use quorate_types::Digest;
+use quorate_version::Readiness;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, OnceLock},

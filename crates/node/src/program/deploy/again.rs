@@ -1,10 +1,8 @@
 //! Stores the copy of the running version that an operator asks for.
 
-use quorate_host::{
-    DEPLOY_MISSING,
-    program::{FilesError, versions::ProgramVersions},
-};
+use quorate_host::{DEPLOY_MISSING, program::versions::ProgramVersions};
 use quorate_types::{Digest, Refusal};
+use quorate_version::FilesError;
 
 /// Returns the copy, and whether it is new. If `expected` runs already, that is the result, so a
 /// late operator does not begin another deployment.

@@ -16,10 +16,11 @@ use quorate_gateway::{
 };
 use quorate_host::{
     CHECKPOINT_HELD, CheckpointKind, CheckpointVote, InstanceMetrics, InstanceState,
-    program::{ProgramPlan, parse_digest, states::KeptStates},
+    program::{ProgramPlan, states::KeptStates},
     rehearsal::{DiscardedRoutes, Doubt, FaultKind, Hold},
 };
 use quorate_types::{Digest, Index, Refusal, ReplicaId};
+use quorate_version::parse_digest;
 
 /// A ticket is the hash in its votes, whose last bytes give way to their entry.
 const ENTRY_OFFSET: usize = 24;

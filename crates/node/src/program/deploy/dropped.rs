@@ -6,11 +6,12 @@ use quorate_gateway::RemovedFiles;
 use quorate_host::{
     InstanceMetrics, InstanceState,
     program::{
-        ProgramPlan, quote_for_shell,
+        ProgramPlan,
         states::{CarriedFiles, DroppedFiles, KeptStates},
     },
 };
 use quorate_types::{Digest, Refusal};
+use quorate_version::quote_for_shell;
 use std::{collections::BTreeSet, path::Path};
 
 /// How many paths a refusal names.

@@ -7,10 +7,11 @@ use crate::api::backend::{Node, blocking};
 use quorate_gateway::CommandRun;
 use quorate_host::{
     DEPLOY_MISSING, InstanceState,
-    program::{FilesError, OneOff, OneOffResult, ProgramPlan, versions::ProgramVersions},
+    program::{OneOffResult, ProgramPlan, versions::ProgramVersions},
 };
 use quorate_replica::{answers::is_unanswered, ticks::probe_after_command};
 use quorate_types::{Digest, Refusal};
+use quorate_version::{FilesError, OneOff};
 
 /// The most output in a response.
 const OUTPUT_BYTES_MAX: usize = 128 << 10;
@@ -99,7 +100,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_host::program::Profile;
+    use quorate_version::Profile;
 
     #[test]
     fn a_late_operator_gets_the_running_command_once_and_then_a_new_one() {

@@ -1,10 +1,11 @@
 //! Tells the files that a program has written from those that its version has shipped.
 
 use crate::program::{
-    files::{self, ROOTS, is_same, may_be_local},
+    files::{is_same, may_be_local},
     states::folder::FolderIndex,
     versions::image::FILLED_FILE,
 };
+use quorate_version::layout::{self, ROOTS};
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -31,7 +32,7 @@ impl ProgramFolders {
 
     /// Whether this is a shipped file that the program has neither changed nor deleted.
     pub(super) fn is_unchanged(&self, name: &Path) -> bool {
-        let work = files::work(&self.root);
+        let work = layout::work(&self.root);
         match &self.index {
             Some(index) => index.is_shipped(&in_state(name)),
             // A file that cannot be read has been changed, or is being replaced.
@@ -57,7 +58,7 @@ impl ProgramFolders {
 }
 
 pub(super) fn in_state(name: &Path) -> PathBuf {
-    files::work(Path::new("")).join(name)
+    layout::work(Path::new("")).join(name)
 }
 
 pub(super) fn with_suffix(name: &Path, suffix: &[u8]) -> Vec<u8> {

@@ -7,14 +7,13 @@ use super::{
     DataPaths,
     folders::{ProgramFolders, Walk, with_suffix},
 };
-use crate::program::{
-    ImageRules, ProgramPlan,
-    files::{self, ROOTS},
-    image_parts::FURTHER_FOLDER,
-    rules::mechanism::AGREED_HOME,
-    versions::image::own_files::OwnFile,
-};
+use crate::program::{ProgramPlan, versions::image::own_files::OwnFile};
 use quorate_gateway::{Audience, ProgramWarning};
+use quorate_version::{
+    FURTHER_FOLDER, ImageRules,
+    layout::{self, ROOTS},
+    rules::mechanism::AGREED_HOME,
+};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -72,7 +71,7 @@ fn add_private_home(folders: &ProgramFolders, found: &mut DataPaths) {
 /// Returns the written files that an image sees below the home of an account.
 pub(super) fn in_home(folders: &ProgramFolders, home: &Path) -> DataPaths {
     let mut found = DataPaths::default();
-    if home == files::user_home(Path::new(AGREED_HOME)) {
+    if home == layout::user_home(Path::new(AGREED_HOME)) {
         add_private_home(folders, &mut found);
     }
     let folder = home.strip_prefix("/").unwrap_or(home).components().as_path();
@@ -98,7 +97,7 @@ impl StrandedFiles {
         // Requests wait for a start, so it compares no whole files.
         let is_written = |name: &PathBuf| {
             let shipped = plan.files.as_ref().and_then(|shipped| length(shipped.join(name)));
-            shipped != length(files::work(&plan.home).join(name))
+            shipped != length(layout::work(&plan.home).join(name))
         };
         let has_further = plan.rules().has_further_folder();
         let is_covered = |folder: &Path| {

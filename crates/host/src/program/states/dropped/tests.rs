@@ -1,10 +1,8 @@
 use super::*;
-use crate::program::{
-    Profile, files,
-    states::{DumpOrder, NextState, tests::Fixture},
-};
+use crate::program::states::{DumpOrder, NextState, tests::Fixture};
 use quorate_gateway::Audience;
 use quorate_types::{Index, UnixMillis};
+use quorate_version::{Profile, layout};
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt as _,
@@ -44,10 +42,10 @@ fn run(version: Version<'_>, written: &str) -> (Fixture, Digest) {
     let Fixture { states, plan, .. } = &fixture;
     let start = states.start_point(plan).unwrap();
     states.plan(&start, plan).unwrap().create_folder(None).unwrap();
-    let work = files::work(&plan.home);
+    let work = layout::work(&plan.home);
     for name in written.split_whitespace() {
         if let Some(name) = name.strip_prefix("~/") {
-            write(&files::user_home(&plan.home), name, "written");
+            write(&layout::user_home(&plan.home), name, "written");
         } else if let Some(name) = name.strip_prefix('-') {
             fs::remove_file(work.join(name)).unwrap();
         } else {
@@ -184,7 +182,7 @@ fn a_member_without_the_old_version_still_finds_stranded_files() {
 fn a_move_counts_only_if_the_start_that_made_it_is_kept() {
     let (fixture, old) = run(("", ""), "shop.db");
     keep(&fixture, old);
-    write(&files::work(&fixture.plan.home), "data/shop.db", "moved");
+    write(&layout::work(&fixture.plan.home), "data/shop.db", "moved");
     let new = fixture.add(&prepare(&fixture, ("volume-/data", "")));
     for (carried, stranded) in [(CarriedFiles::Live, ""), (CarriedFiles::Kept, "shop.db")] {
         let dropped = fixture.states.dropped_by(&new, (&fixture.plan.home, &old), carried);

@@ -4,14 +4,11 @@ use super::{
     DataPaths,
     folders::{ProgramFolders, with_suffix},
 };
-use crate::program::{
-    Bundle, Mount, Profile, Service, files,
-    image_parts::FURTHER_FOLDER,
-    versions::image::{
-        further,
-        shared::{self, Move},
-    },
+use crate::program::versions::image::{
+    further,
+    shared::{self, Move},
 };
+use quorate_version::{Bundle, FURTHER_FOLDER, Mount, Profile, Service, image_parts, layout};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -27,7 +24,7 @@ pub(super) fn taken_over(
     let [before, program] = [old, new].map(|rules| rules.subnet().program);
     // The data of one service must not pass to another.
     let heir = program.filter(|name| before.is_none_or(|before| before == *name));
-    shared::find_moves(&files::work(root), bundle, heir.as_deref())
+    shared::find_moves(&layout::work(root), bundle, heir.as_deref())
 }
 
 /// Returns those of them that were the program's own, as the paths of volumes.
@@ -49,14 +46,14 @@ pub(super) fn unmounted(
     bundle: Option<&Bundle>,
     taken: &[Move],
 ) -> DataPaths {
-    let mounted = bundle.iter().flat_map(|bundle| bundle.volumes()).map(shared::folder_of);
+    let mounted = bundle.iter().flat_map(|bundle| bundle.volumes()).map(image_parts::folder_of);
     let kept = Vec::from_iter(mounted.chain(taken.iter().map(|it| it.from.clone())));
     let lost_in = |folder: &Path| {
         let all = folders.beginning_with(with_suffix(folder.components().as_path(), b"/"));
         all.filter(|name| !kept.iter().any(|folder| name.starts_with(folder)))
     };
     let mut unmounted = DataPaths::default();
-    let of_services = shared::folder_of("");
+    let of_services = image_parts::folder_of("");
     for name in lost_in(&of_services) {
         let volume = PathBuf::from_iter(name.iter().take(of_services.iter().count() + 1));
         unmounted.add(&volume, &volume);
@@ -101,5 +98,5 @@ fn find_around<'a>(service: &Service, target: &'a str) -> Option<(PathBuf, &'a P
     let mut outer = service.mounts.iter().rev().filter(|(other, _mount)| *other != target);
     let (mount, rest): (&Mount, _) = outer
         .find_map(|(other, mount)| Some((mount, Path::new(target).strip_prefix(other).ok()?)))?;
-    Some((shared::folder_of(mount.volume()?), rest))
+    Some((image_parts::folder_of(mount.volume()?), rest))
 }

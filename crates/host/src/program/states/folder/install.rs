@@ -5,12 +5,15 @@ use super::{
     shipped_mode, spare::Spare,
 };
 use crate::program::{
-    edition::Behaviour,
-    files::{self, Holes, ROOTS, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local},
+    files::{Holes, copy_all, copy_entry, hole_bytes, is_local_name, may_be_local},
     states::stamps::{ContentIds, HashCache, Stamp},
 };
 use quorate_replica::checkpoints::FileTime;
-use quorate_system::files::short;
+use quorate_system::{entries, files::short};
+use quorate_version::{
+    Behaviour,
+    layout::{self, ROOTS},
+};
 use rustix::fs::{CWD, Mode, mkfifoat};
 use std::{
     collections::BTreeMap,
@@ -43,10 +46,10 @@ impl Attributes {
         let times = [(found.mtime(), found.mtime_nsec()), (found.atime(), found.atime_nsec())];
         let has_mode = found.is_symlink() || found.mode() & 0o7777 == self.mode;
         match (self.time, switch_time) {
-            _ if behaviour.keeps_real_time(path) => files::set_exact_time(path, times[0])?,
+            _ if behaviour.keeps_real_time(path) => entries::set_exact_time(path, times[0])?,
             (Some(time), _) if has_mode && times == [time.parts(); 2] => return Ok(found),
-            (Some(time), _) => files::set_exact_time(path, time.parts())?,
-            (None, Some(time)) => files::set_time(path, time)?,
+            (Some(time), _) => entries::set_exact_time(path, time.parts())?,
+            (None, Some(time)) => entries::set_time(path, time)?,
             (None, None) => {}
         }
         if !has_mode {
@@ -173,7 +176,7 @@ impl Installation<'_> {
                 ids.insert(&metadata, id);
             }
         }
-        ids.write(&files::stamps(self.home));
+        ids.write(&layout::stamps(self.home));
         Ok(())
     }
 }

@@ -9,11 +9,11 @@
 
 use super::{Listing, Name, list_roots};
 use crate::program::{
-    edition::Behaviour,
-    files::{self, Holes, copy_entry_with, mirror},
+    files::{Holes, copy_entry_with, mirror},
     states::stamps::{ContentIds, Stamp},
 };
-use quorate_system::files::short;
+use quorate_system::{entries, files::short};
+use quorate_version::{Behaviour, layout};
 use rustix::fs::{SeekFrom, flistxattr, seek};
 use std::{
     fs::{self, File, Metadata},
@@ -34,10 +34,10 @@ pub(super) struct Spare {
 impl Spare {
     /// The program's folders must be new.
     pub(super) fn of(home: &Path) -> io::Result<Self> {
-        let work = files::work(home).metadata()?;
+        let work = layout::work(home).metadata()?;
         Ok(Self {
-            entries: list_roots(&files::spare(home), Behaviour::NEWEST).unwrap_or_default(),
-            ids: Some(ContentIds::of(&files::spare(home))),
+            entries: list_roots(&layout::spare(home), Behaviour::NEWEST).unwrap_or_default(),
+            ids: Some(ContentIds::of(&layout::spare(home))),
             owner: (work.uid(), work.gid()),
         })
     }
@@ -71,7 +71,7 @@ impl Spare {
             return fs::rename(path, to);
         }
         fs::rename(path, to)?;
-        files::set_time(to, original.modified()?)
+        entries::set_time(to, original.modified()?)
     }
 
     /// Opens a file, unless the program could tell it from a new copy by more than its bytes.
@@ -82,7 +82,7 @@ impl Spare {
         {
             return None;
         }
-        files::restore_permissions(path, 0o600);
+        entries::restore_permissions(path, 0o600);
         let file = File::options().read(true).write(true).open(path).ok()?;
         let mut names = [0_u8; 32];
         let length = flistxattr(&file, &mut names[..]).ok()?;

@@ -3,7 +3,6 @@ mod unusual;
 
 use super::*;
 use crate::program::{
-    Change, Profile, ProfileChange,
     files::file_times::FileTimes,
     report::status,
     states::{
@@ -14,6 +13,7 @@ use quorate_gateway::Audience;
 use quorate_proof::sha256;
 use quorate_rollup::units::Position;
 use quorate_types::{Index, UnixMillis};
+use quorate_version::{Change, Profile, ProfileChange};
 use std::{
     fs::Permissions,
     os::unix::fs::{PermissionsExt as _, symlink},

@@ -4,14 +4,12 @@ use super::{
     killing::{Ended, each_without_syncs, kill_after, run_as_child, without_syncs},
     *,
 };
-use crate::program::{
-    DumpRules, DumpScript,
-    states::{
-        bug::{StateBug, seed},
-        served::ServedFiles,
-    },
+use crate::program::states::{
+    bug::{StateBug, seed},
+    served::ServedFiles,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_version::{DumpRules, DumpScript};
 
 const CHILD_TEST: &str = "program::states::tests::dumps::a_child_takes_its_step";
 
@@ -54,7 +52,7 @@ impl Member {
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        files::work(&self.plan.home).join(name)
+        quorate_version::layout::work(&self.plan.home).join(name)
     }
 
     /// Does what a replica does up to the start of its program. Returns the stored point, and the

@@ -118,7 +118,10 @@ impl Model {
         }
         if let Some(program) = &expected.program {
             assert_eq!(data_in(&plan.home).as_ref(), Some(&program.data), "a program has its data");
-            assert_eq!(fs::read_to_string(files::work(&plan.home).join("app")).unwrap(), "code");
+            assert_eq!(
+                fs::read_to_string(quorate_version::layout::work(&plan.home).join("app")).unwrap(),
+                "code"
+            );
         }
         let damaged = states.store.names().filter(|name| name.starts_with("damaged-"));
         assert!(damaged.count() <= expected.damages, "only the disk damages a state");

@@ -8,13 +8,18 @@ use super::{
     ImageStart, ProgramVersions, changes::is_opaque, filled, further, shared,
     volumes::create_folder,
 };
-use crate::program::{
-    FilesError, Profile, Service,
-    files::{self, Holes, copy_entry_with},
-    image_parts::Volume,
+use crate::program::files::{self, Holes, copy_entry_with};
+use quorate_image::placing::place_volume;
+use quorate_system::{
+    entries,
+    files::{ignore_not_found, short},
 };
-use quorate_system::files::{ignore_not_found, short};
 use quorate_types::{Digest, UnixMillis};
+use quorate_version::{
+    FilesError, Profile, Service,
+    image_parts::{self, Volume},
+    layout::{self, PYTHON_CACHE},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
@@ -83,7 +88,7 @@ impl ProgramVersions {
         let heir = next.subnet().program;
         let moves = bundle
             .iter()
-            .flat_map(|it| shared::find_moves(&files::work(home), it, heir.as_deref()));
+            .flat_map(|it| shared::find_moves(&layout::work(home), it, heir.as_deref()));
         let taking_over = Vec::from_iter(moves.map(|it| it.to));
         let named = Profile::of(&self.read_line(running)?).subnet().program;
         let program = named.or(heir).unwrap_or_default();
@@ -131,9 +136,9 @@ impl<'a> Adoption<'a> {
     pub(super) fn new(home: &Path, name: &str, image: &'a ImageStart, time: SystemTime) -> Self {
         let (private, own) = match name {
             "" => (home.to_owned(), PathBuf::new()),
-            _ => (files::further(home).join(name), further::folder_of(name)),
+            _ => (layout::further(home).join(name), further::folder_of(name)),
         };
-        Self { image, changes: files::changes(&private), work: files::work(home), own, time }
+        Self { image, changes: layout::changes(&private), work: layout::work(home), own, time }
     }
 
     /// Adopts the new ones among the next version's `volumes`. Returns their paths in the image.
@@ -148,7 +153,7 @@ impl<'a> Adoption<'a> {
                 continue;
             }
             // The old image may have a file there.
-            let Ok(volume) = Volume::place(self.image.root.as_path(), path) else { continue };
+            let Ok(volume) = place_volume(self.image.root.as_path(), path) else { continue };
             let volume = volume.around(&old);
             if self.adopt(&volume)? {
                 self.record(name)?;
@@ -164,8 +169,8 @@ impl<'a> Adoption<'a> {
         let mut adopted = Vec::new();
         // An inner volume takes its files before the one around it.
         for (path, mount) in service.mounts.iter().rev() {
-            let Some(folder) = mount.volume().map(shared::folder_of) else { continue };
-            let Ok(Volume { name, target, .. }) = Volume::place(self.image.root.as_path(), path)
+            let Some(folder) = mount.volume().map(image_parts::folder_of) else { continue };
+            let Ok(Volume { name, target, .. }) = place_volume(self.image.root.as_path(), path)
             else {
                 continue;
             };
@@ -203,7 +208,9 @@ impl<'a> Adoption<'a> {
         let name = self.own.join(&volume.name);
         let is_vacant = match create_folder(&self.work, &name, Some(self.time))? {
             Some(true) => true,
-            Some(false) => volume.only_leads_inside(&self.work.join(&self.own), &volume.name)?,
+            Some(false) => {
+                super::volumes::only_leads_inside(volume, &self.work.join(&self.own), &volume.name)?
+            }
             None => false,
         };
         if is_vacant {
@@ -256,9 +263,9 @@ impl<'a> Adoption<'a> {
                 fs::hard_link(short(first)?, short(&to)?)?;
                 continue;
             } else if kind.is_fifo() {
-                files::make_pipe(&to)?;
+                entries::make_pipe(&to)?;
             } else {
-                files::restore_permissions(&entry.path, 0o400);
+                entries::restore_permissions(&entry.path, 0o400);
                 copy_entry_with(&entry.path, &to, Holes::Keep)?;
                 copies.extend(inode.map(|inode| (inode, to.clone())));
             }
@@ -278,9 +285,9 @@ impl<'a> Adoption<'a> {
             fs::set_permissions(short(copy)?, original.permissions())?;
         }
         if *is_changed {
-            files::set_time(copy, self.time)
+            entries::set_time(copy, self.time)
         } else {
-            files::set_exact_time(copy, (original.mtime(), 0))
+            entries::set_exact_time(copy, (original.mtime(), 0))
         }
     }
 
@@ -325,14 +332,14 @@ impl Entry {
     /// Whether it differs between members, and belongs to no state.
     fn is_local(&self) -> bool {
         self.about.file_type().is_socket()
-            || self.path.ends_with(files::PYTHON_CACHE)
+            || self.path.ends_with(PYTHON_CACHE)
             || files::is_pid_file(&self.path, &self.about)
     }
 
     /// Returns the folders in the overlay and in the image that hold its entries.
     fn layers(&self) -> [Option<&Path>; 2] {
         let changes = (self.is_changed && self.about.is_dir()).then_some(&*self.path);
-        changes.inspect(|folder| files::restore_permissions(folder, 0o500));
+        changes.inspect(|folder| entries::restore_permissions(folder, 0o500));
         [changes, self.original.as_deref().filter(|_folder| !self.hides_original)]
     }
 
@@ -350,7 +357,7 @@ impl Entry {
         let original = original.filter(|(_path, other)| other.is_dir() && about.is_dir());
         let is_merged = is_changed && original.is_some();
         if is_merged {
-            files::restore_permissions(&path, 0o500);
+            entries::restore_permissions(&path, 0o500);
         }
         let hides_original = is_merged && is_opaque(&path);
         let original = original.map(|(folder, _about)| folder);

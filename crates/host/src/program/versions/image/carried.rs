@@ -11,10 +11,11 @@ use super::{
     changes::{is_ignored, is_opaque},
     own_files::OwnFile,
 };
-use crate::program::files;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
+use quorate_system::entries;
 use quorate_types::Digest;
+use quorate_version::layout;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
@@ -91,7 +92,7 @@ impl WorkerFiles {
     /// Fills the empty overlay, before it is mounted.
     pub(crate) fn restore(&self, carried: &CarriedFiles, time: SystemTime) -> io::Result<()> {
         let own = carried.0.get(&self.name).filter(|own| own.settings == self.settings);
-        let changes = files::changes(&self.home);
+        let changes = layout::changes(&self.home);
         let mut folders = BTreeSet::new();
         for (path, (mode, bytes)) in own.iter().flat_map(|own| &own.files) {
             let path = Path::new(OsStr::from_bytes(path));
@@ -102,13 +103,13 @@ impl WorkerFiles {
             target.parent().into_iter().try_for_each(fs::create_dir_all)?;
             fs::write(&target, bytes)?;
             fs::set_permissions(&target, Permissions::from_mode(mode & 0o777))?;
-            files::set_time(&target, time)?;
+            entries::set_time(&target, time)?;
             folders.extend(path.ancestors().skip(1).filter(|it| it.file_name().is_some()));
         }
         // A folder of the overlay hides the attributes of the image's.
         for folder in folders.into_iter().rev() {
             let original = self.root.join(folder).symlink_metadata()?;
-            files::set_time(&changes.join(folder), original.modified()?)?;
+            entries::set_time(&changes.join(folder), original.modified()?)?;
             fs::set_permissions(changes.join(folder), original.permissions())?;
         }
         let restored = own.iter().flat_map(|own| own.files.keys());
@@ -137,7 +138,7 @@ impl WorkerFiles {
     fn read(&self) -> io::Result<FilesByPath> {
         let mut all = BTreeMap::new();
         for path in self.list().intersection(&noted_in(&self.home)) {
-            let file = files::changes(&self.home).join(path);
+            let file = layout::changes(&self.home).join(path);
             let about = file.symlink_metadata()?;
             // An empty file may be a mount point or a lock.
             if about.len() > 0 {
@@ -153,7 +154,7 @@ impl WorkerFiles {
 
     /// Lists the new files that could be carried.
     fn list(&self) -> BTreeSet<PathBuf> {
-        let changes = files::changes(&self.home);
+        let changes = layout::changes(&self.home);
         let mut found = BTreeSet::new();
         let mut pending = vec![PathBuf::new()];
         while let Some(folder) = pending.pop() {
@@ -211,7 +212,7 @@ fn with_equal_id(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 fn list_path(home: &Path) -> PathBuf {
-    files::private(home).join("carried")
+    layout::private(home).join("carried")
 }
 
 /// Returns what the start of the image with this private folder has noted.
@@ -224,6 +225,7 @@ pub(super) fn noted_in(home: &Path) -> BTreeSet<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::{super::changes::Overlay, *};
+    use crate::program::files;
     use std::{os::unix::fs::symlink, time::UNIX_EPOCH};
 
     struct Fixture {
@@ -246,7 +248,7 @@ mod tests {
         }
 
         fn path(&self, name: &str) -> PathBuf {
-            files::changes(&self.worker.home).join(name)
+            layout::changes(&self.worker.home).join(name)
         }
 
         fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {

@@ -4,9 +4,10 @@
 //! keeps.
 
 use super::carried::{can_be_carried, noted_in};
-use crate::program::files::{self, has_pid_name, hash_entry, is_cache};
+use crate::program::files::{has_pid_name, hash_entry, is_cache};
 use quorate_system::files::short;
 use quorate_types::Digest;
+use quorate_version::layout;
 use rustix::fs::lgetxattr;
 use std::{
     collections::BTreeMap,
@@ -97,7 +98,7 @@ impl Overlay {
 
     /// `is_discarded` gets the result of [`Self::name_of`].
     pub(crate) fn list(&self, is_discarded: &dyn Fn(&str) -> bool) -> Listing {
-        let changes = files::changes(&self.home);
+        let changes = layout::changes(&self.home);
         let mut listing = Listing::default();
         let carried = if self.drops_carried { [].into() } else { noted_in(&self.home) };
         let mut entries_left = ENTRIES_MAX;
@@ -151,7 +152,7 @@ impl Overlay {
 
     /// The file that is created at the first request.
     pub(super) fn mark(&self) -> PathBuf {
-        files::private(&self.home).join("first-request")
+        layout::private(&self.home).join("first-request")
     }
 
     pub(super) fn first_request(&self) -> Option<FileTime> {
@@ -161,14 +162,14 @@ impl Overlay {
     /// Whether a folder of the image was deleted and created again. New folders have the attribute
     /// too.
     fn is_emptied(&self, path: &Path) -> bool {
-        is_opaque(&files::changes(&self.home).join(path))
+        is_opaque(&layout::changes(&self.home).join(path))
             && self.root.join(path).symlink_metadata().is_ok()
     }
 
     /// Returns `None` if it cannot be read. Only the paths of a listing lead through no link.
     pub(crate) fn content(&self, path: &Path, listing: &Listing) -> Option<Content> {
         let file = match listing.entries.get(path) {
-            Some(_stamp) => files::changes(&self.home).join(path),
+            Some(_stamp) => layout::changes(&self.home).join(path),
             None => {
                 let root = self.root.canonicalize().ok()?;
                 let folder = root.join(path.parent()?);
@@ -245,7 +246,7 @@ mod tests {
         let counted = ["data.json", "srv/db/000003.log", "srv/same", "srv/tmp"];
         let others = ["app/Cache/a", "srv/app.log", "srv/app.pid", "srv/gone/a", "var/log/b"];
         for name in counted.iter().chain(&others) {
-            let path = files::changes(home.path()).join(name);
+            let path = layout::changes(home.path()).join(name);
             fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, "a")).unwrap();
         }
         let overlay = Overlay::new(home.path(), root.path(), "db");

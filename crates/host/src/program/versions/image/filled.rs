@@ -4,7 +4,7 @@
 //! member may lack the previous version. So the record is a file of the state. It is hashed, kept
 //! and dropped with the others. The program can change it, so no link is followed to it.
 
-use crate::program::files;
+use quorate_system::entries;
 use rustix::fs::{Mode, OFlags};
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,7 @@ pub(super) fn read(work: &Path) -> io::Result<Option<BTreeSet<PathBuf>>> {
     if !path.symlink_metadata().is_ok_and(|found| found.is_file()) {
         return Ok(None);
     }
-    files::restore_permissions(&path, 0o400);
+    entries::restore_permissions(&path, 0o400);
     let file =
         File::from(rustix::fs::open(&path, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
     let mut bytes = Vec::new();
@@ -42,12 +42,12 @@ pub(super) fn write(
 ) -> io::Result<()> {
     let path = work.join(FILLED_FILE);
     match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => files::remove_written(&path)?,
+        Ok(found) if found.is_dir() => entries::remove_written(&path)?,
         Ok(_) => fs::remove_file(&path)?,
         Err(_) => {}
     }
     let mut file = File::create_new(&path)?;
     filled.iter().try_for_each(|name| writeln!(file, "{}", name.display()))?;
     file.set_permissions(Permissions::from_mode(0o644))?;
-    time.map_or(Ok(()), |time| files::set_time(&path, time).and(files::set_time(work, time)))
+    time.map_or(Ok(()), |time| entries::set_time(&path, time).and(entries::set_time(work, time)))
 }

@@ -15,17 +15,21 @@
 use super::{
     ImageStart,
     own_files::OwnFile,
-    shared::VOLUMES_FOLDER,
     volumes::{create_folder, is_real_folder},
-    words,
 };
-use crate::program::{
-    Bundle, FilesError, FurtherImage, Image, ImageConfig, Mechanism, Mount, Profile, RootId, files,
-    image_parts::FURTHER_FOLDER, parse_digest, versions::ProgramVersions,
+use crate::program::versions::ProgramVersions;
+use quorate_image::{
+    ImageConfig,
+    further::{no_command, no_port},
 };
+use quorate_system::entries;
 use quorate_types::Digest;
+use quorate_version::{
+    Bundle, FURTHER_FOLDER, FilesError, FurtherImage, Mechanism, Mount, Profile, RootId,
+    image_parts::VOLUMES_FOLDER, layout, parse_digest,
+};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{PermissionsExt as _, symlink},
@@ -58,7 +62,7 @@ impl FurtherStart {
         let service = bundle.and_then(|bundle| bundle.service(&name));
         let config = store.config_of(further)?.with(service);
         let is_job = service.is_some_and(|service| service.job);
-        let ports = if is_job { Vec::new() } else { further.expected_ports(&config) };
+        let ports = if is_job { Vec::new() } else { config.expected_ports(further) };
         let port = ports.first().copied();
         if port.is_none() && !version.has_own_network() {
             return Err(no_port(&name));
@@ -93,7 +97,7 @@ impl ProgramVersions {
     fn has_worker(&self, rules: &Profile) -> Result<bool, FilesError> {
         let bundle = self.bundle_of(rules)?;
         for further in &rules.with {
-            if further.is_worker(&self.config_of(further)?, bundle.as_ref()) {
+            if self.config_of(further)?.is_worker(further, bundle.as_ref()) {
                 return Ok(true);
             }
         }
@@ -121,73 +125,11 @@ impl ProgramVersions {
     }
 }
 
-impl FurtherImage {
-    /// Splits the value of `--with-run` into words.
-    pub fn split_run(text: &str) -> Result<Vec<String>, FilesError> {
-        words::split(text)
-            .map_err(|reason| FilesError::Options(reason.replace("--run", "--with-run")))
-    }
-
-    fn expected_ports(&self, config: &ImageConfig) -> Vec<u16> {
-        if self.worker {
-            return Vec::new();
-        }
-        self.ports.clone().map_or_else(|| config.exposed_ports(), Vec::from_iter)
-    }
-
-    /// Whether it keeps running without a port, given its image's configuration.
-    #[must_use]
-    pub fn is_worker(&self, config: &ImageConfig, bundle: Option<&Bundle>) -> bool {
-        let service = bundle.and_then(|bundle| bundle.service(&self.name));
-        service.is_none_or(|service| !service.job)
-            && self.expected_ports(&config.clone().with(service)).is_empty()
-    }
-
-    /// Checks that its image could start in a version without a bundle.
-    pub fn check_start(&self, image: &Image, version: &Profile) -> Result<(), FilesError> {
-        image.config.line(self.run.clone()).map_err(|_reason| no_command(&self.name))?;
-        if self.is_worker(&image.config, None) && !version.has_own_network() {
-            return Err(no_port(&self.name));
-        }
-        image.check_without_port(&self.rules(None))
-    }
-}
-
-fn no_port(name: &str) -> FilesError {
-    FilesError::Options(format!(
-        "the image {name:?} exposes no TCP port, and a worker needs --edition 5"
-    ))
-}
-
-fn no_command(name: &str) -> FilesError {
-    FilesError::Options(format!("the image {name:?} has no command; name one with --with-run"))
-}
-
 pub(crate) fn folder_is_taken() -> FilesError {
     FilesError::Options(format!(
         "--with and `users` need the folder `{FURTHER_FOLDER}` in the state, but the program has shipped or \
          written that; rename it first"
     ))
-}
-
-/// Checks that the program's port and those that its further images expose all differ. Without a
-/// network of its own, all names lead to one address.
-pub fn check_ports<'a>(
-    own: u16,
-    further: impl Iterator<Item = (&'a str, Vec<u16>)>,
-) -> Result<(), FilesError> {
-    let mut owners = BTreeMap::from([(own, "the program".to_owned())]);
-    for (name, ports) in further {
-        for port in ports {
-            if let Some(other) = owners.insert(port, format!("{name:?}")) {
-                return Err(FilesError::Options(format!(
-                    "{other} and {name:?} both have the port {port}, but all images share one \
-                     address; use --edition 5, or build one of them with another port"
-                )));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Returns the path of an image's state below `work`.
@@ -234,16 +176,16 @@ pub(crate) fn remove_others(
     UsedFolders { images, volumes, has_users }: &UsedFolders,
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
-    let folder = files::work(home).join(FURTHER_FOLDER);
+    let folder = layout::work(home).join(FURTHER_FOLDER);
     if !is_marked(&folder) {
         return Ok(());
     }
     let remove = |path: &Path| {
-        fs::remove_file(path).or_else(|_| files::remove_written(path))?;
-        time.zip(path.parent()).map_or(Ok(()), |(time, parent)| files::set_time(parent, time))
+        fs::remove_file(path).or_else(|_| entries::remove_written(path))?;
+        time.zip(path.parent()).map_or(Ok(()), |(time, parent)| entries::set_time(parent, time))
     };
     let keep_only = |folder: &Path, is_kept: &dyn Fn(&str) -> bool| {
-        files::restore_permissions(folder, 0o700);
+        entries::restore_permissions(folder, 0o700);
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
             if !entry.file_name().to_str().is_some_and(is_kept) {
@@ -254,7 +196,7 @@ pub(crate) fn remove_others(
     };
     let remove_all = || {
         if images.is_empty() && volumes.is_none() && !has_users {
-            files::restore_permissions(&folder, 0o700);
+            entries::restore_permissions(&folder, 0o700);
             return remove(&folder);
         }
         keep_only(&folder, &|name| {
@@ -274,17 +216,19 @@ pub(crate) fn remove_others(
 
 /// Makes sure that the folder of all further images is a real one, and the replica's.
 pub(crate) fn create_parent(home: &Path, time: Option<SystemTime>) -> Result<(), FilesError> {
-    let folder = files::work(home).join(FURTHER_FOLDER);
+    let folder = layout::work(home).join(FURTHER_FOLDER);
     if is_marked(&folder) {
         return Ok(());
     }
     let create = || {
-        if create_folder(&files::work(home), Path::new(FURTHER_FOLDER), time)? != Some(true) {
+        if create_folder(&layout::work(home), Path::new(FURTHER_FOLDER), time)? != Some(true) {
             return Err(io::Error::other(folder_is_taken()));
         }
         let mark = folder.join(MARK);
         File::create_new(&mark)?.set_permissions(Permissions::from_mode(0o644))?;
-        time.map_or(Ok(()), |time| files::set_time(&mark, time).and(files::set_time(&folder, time)))
+        time.map_or(Ok(()), |time| {
+            entries::set_time(&mark, time).and(entries::set_time(&folder, time))
+        })
     };
     create().map_err(FilesError::at(&folder))
 }
@@ -296,30 +240,32 @@ pub(crate) fn create_folders(
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
     create_parent(home, time)?;
-    let private = files::further(home).join(name);
+    let private = layout::further(home).join(name);
     let create = || {
-        if create_folder(&files::work(home), &folder_of(name), time)?.is_none() {
+        if create_folder(&layout::work(home), &folder_of(name), time)?.is_none() {
             return Err(io::Error::other(
                 "an image's state must be a folder, but is a link or a file",
             ));
         }
         create_private(&private, &folder_of(name))
     };
-    create().map_err(FilesError::at(&files::work(home).join(folder_of(name))))
+    create().map_err(FilesError::at(&layout::work(home).join(folder_of(name))))
 }
 
 /// Makes an empty private folder, whose `work` leads to this folder of the program's state.
 pub(crate) fn create_private(private: &Path, state: &Path) -> io::Result<()> {
-    files::remove_written(private)?;
-    for folder in [files::user_home, files::temporary, files::private] {
+    entries::remove_written(private)?;
+    for folder in [layout::user_home, layout::temporary, layout::private] {
         fs::create_dir_all(folder(private))?;
     }
-    symlink(files::work(Path::new("../..")).join(state), files::work(private))
+    symlink(layout::work(Path::new("../..")).join(state), layout::work(private))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::files;
+    use quorate_image::check_ports;
 
     fn home() -> tempfile::TempDir {
         let home = tempfile::tempdir().unwrap();
@@ -345,7 +291,7 @@ mod tests {
         for path in ["work/quorate", "work/quorate/db"] {
             let home = home();
             create_folders(home.path(), "db", None).unwrap();
-            files::remove_written(&home.path().join(path)).unwrap();
+            entries::remove_written(&home.path().join(path)).unwrap();
             symlink(outside.path(), home.path().join(path)).unwrap();
             assert!(create_folders(home.path(), "db", None).is_err(), "{path}");
             remove_others(home.path(), &UsedFolders::default(), None).unwrap();
@@ -367,7 +313,7 @@ mod tests {
         }
         let used = UsedFolders { images: vec!["db".to_owned()], ..UsedFolders::default() };
         remove_others(home.path(), &used, None).unwrap();
-        let left = files::list_files(&files::work(home.path())).unwrap();
+        let left = files::list_files(&layout::work(home.path())).unwrap();
         assert!(left.len() == 2 && left.contains(&"quorate/db/rows".into()), "{left:?}");
         remove_others(home.path(), &UsedFolders::default(), None).unwrap();
         assert!(!home.path().join("work/quorate").exists());

@@ -4,8 +4,8 @@
 //! no earlier version, so the state holds these times.
 
 use super::own_files::OwnFile;
-use crate::program::{Bundle, FileTree, Mount};
 use quorate_proof::sha256;
+use quorate_version::{Bundle, FileTree, Mount};
 use std::{
     collections::BTreeMap,
     io,
@@ -66,13 +66,14 @@ impl MountedTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::{files, versions::bundle::tests::bundle};
+    use quorate_version::fixtures::bundle;
+    use quorate_version::layout;
     use serde_json::json;
 
     #[test]
     fn only_an_entry_that_changes_gets_a_later_time() {
         let home = tempfile::tempdir().unwrap();
-        std::fs::create_dir(files::work(home.path())).unwrap();
+        std::fs::create_dir(layout::work(home.path())).unwrap();
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
         let start = |page: &str, seconds| {
             let services = json!([{ "name": "web", "mounts": { "/site": { "files": 0 } } }]);

@@ -9,84 +9,20 @@
 //! made. This runs before any process of the instance does.
 
 use super::{ImageStart, mounted_times::MountedTimes, shared, volumes::create_folder};
-use crate::program::{
-    Bundle, FileTree, FilesError, Mount, Service,
-    files::{
-        self,
-        lookup::{Found, Lookup},
-    },
-    image_parts::ServiceMount,
-    rules::volumes::is_reserved,
+use quorate_image::placing::PlacedMount;
+use quorate_system::entries;
+use quorate_version::{
+    FileTree, FilesError, Mount,
+    image_parts::{self, ServiceMount},
+    layout,
 };
 use std::{
     fs::{self, File, Permissions},
     io,
     os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     time::{SystemTime, UNIX_EPOCH},
 };
-
-/// A mount, and where it leads in the image.
-#[derive(Clone, Debug)]
-pub(super) struct PlacedMount {
-    pub(super) mount: Mount,
-    /// A relative path without links.
-    pub(super) target: PathBuf,
-    is_file: bool,
-    /// The path as the service has it.
-    path: String,
-}
-
-impl PlacedMount {
-    /// Returns a service's mounts. Each comes after those that it lies in.
-    pub(super) fn place_all(
-        root: &(impl Lookup + ?Sized),
-        bundle: &Bundle,
-        service: &Service,
-    ) -> Result<Vec<Self>, String> {
-        let mut placed: Vec<(&Path, Self)> = Vec::new();
-        // A folder comes before the paths inside it.
-        for (path, mount) in &service.mounts {
-            let written = Path::new(path.trim_start_matches('/'));
-            let is_file = matches!(mount, Mount::Files(position)
-                if !matches!(bundle.contents().files[*position], FileTree::Folder(_)));
-            let inside = placed.iter().rev().find_map(|(outer, placed)| {
-                Some(placed.target.join(written.strip_prefix(outer).ok()?))
-            });
-            let target = inside.map_or_else(|| resolve(root, written, is_file), Ok);
-            let target = target.map_err(|reason| format!("the mount at {path:?} {reason}"))?;
-            placed.push((
-                written,
-                Self { mount: mount.clone(), target, is_file, path: path.clone() },
-            ));
-        }
-        let mut all = Vec::from_iter(placed.into_iter().map(|(_written, placed)| placed));
-        all.sort_by(|one, other| one.target.cmp(&other.target));
-        // Many files name both /run and /var/run.
-        all.dedup_by(|one, other| one.target == other.target && one.mount == other.mount);
-        let collide = |pair: &&[Self]| {
-            pair[0].target == pair[1].target
-                || pair[0].is_file && pair[1].target.starts_with(&pair[0].target)
-        };
-        match all.windows(2).find(collide) {
-            Some(pair) => Err(format!("two mounts lead to \"/{}\"", pair[0].target.display())),
-            None => Ok(all),
-        }
-    }
-}
-
-fn resolve(root: &(impl Lookup + ?Sized), path: &Path, is_file: bool) -> Result<PathBuf, String> {
-    let target = root.resolve(path).map_err(|error| format!("cannot be placed: {error}"))?;
-    let has_file_above = target.ancestors().skip(1).any(|it| matches!(root.find(it), Found::File));
-    let reason = match root.find(&target) {
-        _ if target.to_str().is_none_or(is_reserved) => "is a link to a place that cannot be one",
-        _ if has_file_above => "lies below a file of the image",
-        Found::File if !is_file => "is a folder, but the image has a file there",
-        Found::Folder if is_file => "is a file, but the image has a folder there",
-        _ => return Ok(target),
-    };
-    Err(reason.to_owned())
-}
 
 impl ImageStart {
     /// Writes its mounted files below its folder `home`, creates the mount points that lie inside
@@ -100,11 +36,12 @@ impl ImageStart {
         let times = MountedTimes::read(program_home).map_err(FilesError::at(program_home))?;
         let mut prepared: Vec<ServiceMount> = Vec::new();
         let mut prepare = |number: usize, placed: &PlacedMount| {
-            let own = files::private(&home.canonicalize()?).join("mounts").join(number.to_string());
+            let own =
+                layout::private(&home.canonicalize()?).join("mounts").join(number.to_string());
             own.parent().map_or(Ok(()), fs::create_dir_all)?;
             let (source, is_writable) = match &placed.mount {
                 Mount::Volume { name, writable, .. } => {
-                    let work = files::work(&program_home.canonicalize()?);
+                    let work = layout::work(&program_home.canonicalize()?);
                     (work.join(shared::create(&work, name, time)?), *writable)
                 }
                 Mount::Files(position) => {
@@ -124,7 +61,7 @@ impl ImageStart {
                 create_mount_point(&outer.source, inner, placed.is_file, time)?;
             }
             let is_nested = outer.is_some();
-            let volume = placed.mount.volume().map(shared::folder_of);
+            let volume = placed.mount.volume().map(image_parts::folder_of);
             let target = placed.target.clone();
             prepared.push(ServiceMount { source, target, is_writable, is_nested, volume });
             io::Result::Ok(())
@@ -144,7 +81,7 @@ impl ImageStart {
         let mounts = &self.folders.mounts;
         let empty = |position: usize| {
             let ServiceMount { source, target, .. } = &mounts[position];
-            files::remove_written(source).and_then(|()| fs::create_dir(source))?;
+            entries::remove_written(source).and_then(|()| fs::create_dir(source))?;
             for inner in &mounts[position + 1..] {
                 if let Ok(path) = inner.target.strip_prefix(target) {
                     create_mount_point(source, path, inner.source.is_file(), Some(UNIX_EPOCH))?;
@@ -153,7 +90,7 @@ impl ImageStart {
             finish(source, 0o1777, UNIX_EPOCH)
         };
         let is_temporary = |at: &usize| mounts[*at].is_writable && mounts[*at].volume.is_none();
-        files::remove_written(&files::overlay(home))
+        entries::remove_written(&layout::overlay(home))
             .and_then(|()| (0..mounts.len()).filter(is_temporary).try_for_each(empty))
             .map_err(FilesError::at(home))
     }
@@ -177,7 +114,7 @@ fn write_tree(tree: &FileTree, path: &Path, times: &MountedTimes, key: &str) -> 
 /// Gives an entry attributes that are equal at all members.
 fn finish(path: &Path, mode: u32, time: SystemTime) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))?;
-    files::set_time(path, time)
+    entries::set_time(path, time)
 }
 
 fn create_mount_point(
@@ -201,7 +138,7 @@ fn create_mount_point(
         Err(_missing) => {
             File::create_new(&path)?.set_permissions(Permissions::from_mode(0o644))?;
             let Some(time) = time else { return Ok(()) };
-            files::set_time(&path, time).and(files::set_time(&outer.join(folder), time))
+            entries::set_time(&path, time).and(entries::set_time(&outer.join(folder), time))
         }
     }
 }
@@ -209,7 +146,7 @@ fn create_mount_point(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::versions::bundle::tests::{bundle, volume};
+    use quorate_version::fixtures::{bundle, volume};
     use serde_json::{Value, json};
     use std::os::unix::fs::symlink;
 

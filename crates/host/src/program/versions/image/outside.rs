@@ -3,7 +3,7 @@
 //! What it writes before its first request does not count, because each start repeats it.
 
 use super::changes::{FileTime, Overlay, changed_at};
-use crate::program::{Notice, NoticeBoard};
+use quorate_sandbox::{Notice, NoticeBoard};
 use std::{
     collections::BTreeSet,
     fs::File,
@@ -80,7 +80,8 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::files;
+    use quorate_system::entries;
+    use quorate_version::layout;
     use std::fs;
 
     #[test]
@@ -89,7 +90,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("srv/shop")).unwrap();
         let write = |name: &str| {
-            let path = files::changes(home.path()).join(name);
+            let path = layout::changes(home.path()).join(name);
             fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, "a")).unwrap()
         };
         let notices = NoticeBoard::default();
@@ -103,8 +104,10 @@ mod tests {
             .into_iter()
             .for_each(write);
         write("etc/service/shop/supervise/status");
-        files::make_pipe(&files::changes(home.path()).join("etc/service/shop/supervise/control"))
-            .unwrap();
+        entries::make_pipe(
+            &layout::changes(home.path()).join("etc/service/shop/supervise/control"),
+        )
+        .unwrap();
         drop(outside);
         let expected = ["/srv/shop", "/srv/uploads"].map(|path| Notice::WritesOutside(path.into()));
         assert_eq!(notices.all(), expected.into());

@@ -4,8 +4,8 @@
 //! so no link is followed.
 
 use super::further::{MARK, create_parent, is_marked};
-use crate::program::{files, image_parts::FURTHER_FOLDER};
-use quorate_system::files::ignore_not_found;
+use quorate_system::{entries, files::ignore_not_found};
+use quorate_version::{FURTHER_FOLDER, layout};
 use std::{
     fs::{self, File, Permissions},
     io::{self, Write as _},
@@ -63,12 +63,12 @@ impl OwnFile {
             let mut file = File::create_new(&path)?;
             file.write_all(bytes)?;
             file.set_permissions(Permissions::from_mode(0o644))?;
-            files::set_time(&path, time)?;
+            entries::set_time(&path, time)?;
         }
-        files::set_time(&folder_in(home), time)
+        entries::set_time(&folder_in(home), time)
     }
 }
 
 fn folder_in(home: &Path) -> PathBuf {
-    files::work(home).join(FURTHER_FOLDER)
+    layout::work(home).join(FURTHER_FOLDER)
 }

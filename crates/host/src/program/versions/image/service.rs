@@ -1,8 +1,8 @@
 //! Lays the settings of a bundle's service over those of its image.
 
-use super::{ImageStart, mounts::PlacedMount};
-use crate::program::{Bundle, Image, ImageConfig, RestartPolicy, Service};
-use serde::de::IgnoredAny;
+use super::ImageStart;
+use quorate_image::placing::PlacedMount;
+use quorate_version::{Bundle, RestartPolicy, Service};
 
 /// What only a service has.
 #[derive(Clone, Debug)]
@@ -15,46 +15,6 @@ pub(crate) struct ServiceStart {
     /// Each comes after those that it lies in.
     pub(super) mounts: Vec<PlacedMount>,
     pub(super) bundle: Bundle,
-}
-
-impl ImageConfig {
-    /// Returns it as a service changes it.
-    #[must_use]
-    pub fn with(mut self, service: Option<&Service>) -> Self {
-        let Some(service) = service.cloned() else { return self };
-        let process = &mut self.process;
-        if let Some(entrypoint) = service.entrypoint {
-            process.entrypoint = entrypoint;
-            process.cmd.clear();
-        }
-        if let Some(command) = service.command {
-            process.cmd = command;
-        }
-        process.env.extend(service.variables.iter().map(|(name, value)| format!("{name}={value}")));
-        for (own, setting) in [
-            (&mut process.user, service.user),
-            (&mut process.working_dir, service.working_folder),
-            (&mut process.stop_signal, service.stop_signal),
-        ] {
-            if let Some(setting) = setting {
-                *own = setting;
-            }
-        }
-        if let Some(ports) = service.exposed {
-            process.exposed_ports = ports.iter().map(|it| (it.to_string(), IgnoredAny)).collect();
-        }
-        self
-    }
-}
-
-impl Image {
-    /// Checks that it could start as a service of this bundle.
-    pub fn check_service(&self, bundle: &Bundle, service: &Service) -> Result<(), String> {
-        let config = self.config.clone().with(Some(service));
-        config.line(None).map_err(|_reason| "its image has no command; set `command`")?;
-        config.stop_signal().map_err(|_reason| "its stop signal is unknown; set `stop_signal`")?;
-        PlacedMount::place_all(self.files(), bundle, service).map(drop)
-    }
 }
 
 impl ImageStart {

@@ -8,9 +8,11 @@ use super::{
     ImageStart, further,
     volumes::{create_folder, is_real_folder},
 };
-use crate::program::{
-    Bundle, FilesError, Mount, files,
-    image_parts::{FURTHER_FOLDER, Volume},
+use quorate_system::entries;
+use quorate_version::{
+    Bundle, FilesError, Mount,
+    image_parts::{Volume, folder_of},
+    layout,
 };
 use std::{
     cmp::Reverse,
@@ -19,14 +21,6 @@ use std::{
     path::{Path, PathBuf},
     time::SystemTime,
 };
-
-/// Its name in the folder of the further images. No image's name begins with a dot.
-pub(crate) const VOLUMES_FOLDER: &str = ".volumes";
-
-/// Returns the path of a volume below `work`.
-pub(crate) fn folder_of(name: &str) -> PathBuf {
-    Path::new(FURTHER_FOLDER).join(VOLUMES_FOLDER).join(name)
-}
 
 /// Makes sure that a volume is a real folder. Returns its path below `work`.
 pub(super) fn create(work: &Path, name: &str, time: Option<SystemTime>) -> io::Result<PathBuf> {
@@ -92,14 +86,14 @@ pub(crate) fn take_over(
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
     further::create_parent(home, time)?;
-    let work = files::work(home);
+    let work = layout::work(home);
     let move_one = |Move { from, to }: Move| {
         let [from, to] = [from, to].map(|path| work.join(path));
         let [left, entered] = [&from, &to].map(|path| path.parent().unwrap_or(path));
-        [left, &from].into_iter().for_each(|folder| files::restore_permissions(folder, 0o700));
+        [left, &from].into_iter().for_each(|folder| entries::restore_permissions(folder, 0o700));
         fs::rename(&from, &to)?;
         let Some(time) = time else { return Ok(()) };
-        [left, entered, &to].into_iter().try_for_each(|folder| files::set_time(folder, time))
+        [left, entered, &to].into_iter().try_for_each(|folder| entries::set_time(folder, time))
     };
     let move_all = || {
         create(&work, "", time)?;
@@ -114,7 +108,7 @@ pub(crate) fn fill_new<'a>(
     images: impl Iterator<Item = &'a ImageStart>,
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
-    let work = files::work(home);
+    let work = layout::work(home);
     let mut unfilled = BTreeSet::new();
     for image in images {
         for placed in image.service.iter().flat_map(|service| &service.mounts) {
@@ -129,7 +123,8 @@ pub(crate) fn fill_new<'a>(
             if *fills && unfilled.contains(name) && is_real_folder(&image.root, &placed.target) {
                 let initial = image.root.join(&placed.target);
                 let volume = Volume { name: folder, target: PathBuf::new(), inner: Vec::new() };
-                volume.copy_missing(&initial, &work, &volume.name).map_err(&to_error)?;
+                super::volumes::copy_missing(&volume, &initial, &work, &volume.name)
+                    .map_err(&to_error)?;
                 if has_entries(&initial) {
                     unfilled.remove(name);
                 }
@@ -142,7 +137,8 @@ pub(crate) fn fill_new<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::versions::bundle::tests::{bundle, volume};
+    use crate::program::files;
+    use quorate_version::fixtures::{bundle, volume};
     use serde_json::json;
 
     #[test]
@@ -150,7 +146,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         files::recreate(home.path(), None, None).unwrap();
         further::create_parent(home.path(), None).unwrap();
-        let work = files::work(home.path());
+        let work = layout::work(home.path());
         for path in [
             "data/a",
             "data/inner/b",

@@ -1,7 +1,8 @@
 //! Checks the files that a version ships beside its image.
 
 use super::further::folder_is_taken;
-use crate::program::{FilesError, files::find_outward_link, image_parts::FURTHER_FOLDER};
+use crate::program::files::find_outward_link;
+use quorate_version::{FURTHER_FOLDER, FilesError};
 use std::path::Path;
 
 /// Refuses a folder of `--files` with which no replica would start an image.

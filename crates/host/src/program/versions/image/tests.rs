@@ -1,9 +1,12 @@
 use super::*;
-use crate::{
-    program::{Mechanism, ProfileChange, versions::root::image::tests::Built},
-    text::quote_for_shell,
-};
+use crate::program::files;
+use crate::program::versions::tests::store_with;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+use quorate_image::Image;
+use quorate_image::fixtures::Built;
+use quorate_version::ImageRules;
+use quorate_version::roots::Layout;
+use quorate_version::{Mechanism, ProfileChange, quote_for_shell};
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt as _;
 use tar::EntryType::{Regular, Symlink};
@@ -20,7 +23,7 @@ fn built(process: Value) -> Built {
 }
 
 fn asked(image: &Image, port: Option<u16>, volumes: &[&str]) -> Result<ImageRules, String> {
-    ImageRules::asked(image, port, &Vec::from_iter(volumes.iter().map(|&path| path.into())))
+    image.asked_rules(port, &Vec::from_iter(volumes.iter().map(|&path| path.into())))
 }
 
 fn preamble(image: &Image, rules: ImageRules) -> Profile {
@@ -37,13 +40,12 @@ fn a_start_follows_the_configuration() {
         "Volumes": { "data/": {}, "/dev/shm": {} },
     }));
     let image = built.image();
-    built.unpack_as(&image, Layout::Container);
+    let store = store_with(&built, &[Layout::Container]);
     assert_eq!(image.line(Some("a 'b c'")).unwrap(), r#"["/start","a","b c"]"#);
     let rules = preamble(&image, asked(&image, None, &["/Logs//"]).unwrap());
     assert_eq!(Profile::of_names(&rules.names()).as_ref(), Ok(&rules));
-    let start = ImageStart::of_program(&built.store(), &rules, &image.line(None).unwrap(), None)
-        .unwrap()
-        .unwrap();
+    let start =
+        ImageStart::of_program(&store, &rules, &image.line(None).unwrap(), None).unwrap().unwrap();
     assert_eq!(start.command.words, ["/start", "serve", "{port}"]);
     assert_eq!((start.port, start.command.stop_signal), (Some(80), libc::SIGQUIT));
     assert_eq!(json!(start.variables), json!({ "A": "b=c", "HOME": "/home/app" }));
@@ -80,8 +82,7 @@ fn what_docker_runs_is_accepted() {
 fn the_user_option_is_inherited_and_1000_keeps_the_user_of_edition_3() {
     let built = built(json!({ "Cmd": ["serve"], "User": "app" }));
     let image = built.image();
-    let store = built.store();
-    built.unpack(&image);
+    let store = store_with(&built, &[Layout::Old]);
     let deploy = |user: Option<&str>, edition, decided: &[Digest]| {
         let asked = asked(&image, Some(80), &["none"]).unwrap();
         let rules = preamble(&image, ImageRules { user: user.map(str::to_owned), ..asked });
@@ -152,9 +153,8 @@ fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
     let late = built(json!({ "Cmd": ["serve"] }));
     let built = built(json!({ "Cmd": ["serve"] }));
     let image = built.image();
-    let store = built.store();
-    built.unpack_as(&image, Layout::Container);
-    late.unpack(&image);
+    let store = store_with(&built, &[Layout::Container]);
+    let late = store_with(&late, &[Layout::Old]);
     let deploy = |store: &ProgramVersions, port, volumes: &[&str], decided: &[Digest]| {
         let rules = preamble(&image, asked(&image, port, volumes).unwrap());
         store.add_deployed(&rules.join(&image.line(None).unwrap()), None, decided).map(|new| new.0)
@@ -165,8 +165,8 @@ fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
     let second = deploy(&store, None, &["/b"], &[first]).unwrap();
     assert_eq!(rules_of(second), json!({ "port": 80, "volumes": ["/a", "/b"] }));
     assert_eq!(deploy(&store, None, &["none"], &[second]), Ok(second));
-    deploy(&late.store(), Some(80), &["/a"], &[]).unwrap();
-    assert_eq!(deploy(&late.store(), None, &["/b"], &[second]), Ok(second));
+    deploy(&late, Some(80), &["/a"], &[]).unwrap();
+    assert_eq!(deploy(&late, None, &["/b"], &[second]), Ok(second));
 
     let linked = tempfile::tempdir().unwrap();
     fs::create_dir(linked.path().join(".git")).unwrap();
@@ -191,18 +191,17 @@ fn check_filling(edition: u8) {
     let home = tempfile::tempdir().unwrap();
     let image = built.image();
     let home = home.path();
-    built.unpack_as(&image, Layout::Container);
-    built.unpack(&image);
+    let store = store_with(&built, &[Layout::Container, Layout::Old]);
     let fill = |volumes: &[&str], is_deployed| {
         let rules =
             Profile { edition, ..preamble(&image, asked(&image, Some(80), volumes).unwrap()) };
-        ImageStart::of_program(&built.store(), &rules, r#"["a"]"#, None)?.unwrap().fill_volumes(
+        ImageStart::of_program(&store, &rules, r#"["a"]"#, None)?.unwrap().fill_volumes(
             home,
             None,
             is_deployed,
         )
     };
-    let path = |name: &str| files::work(home).join(name);
+    let path = |name: &str| quorate_version::layout::work(home).join(name);
     files::recreate(home, None, None).unwrap();
     fill(&["/srv/shop/data"], false).unwrap();
     assert_eq!(path("srv/shop/data/rows").metadata().unwrap().mtime(), 1_700_000_000);
@@ -238,9 +237,9 @@ proptest! {
     #[test]
     fn quoted_words_are_split_back(words in vec("[a '\"\\\\$;\n]{0,4}", 0..4)) {
         let single = Vec::from_iter(words.iter().map(|word| quote_for_shell(word))).join(" ");
-        prop_assert_eq!(words::split(&single), Ok(words.clone()));
+        prop_assert_eq!(quorate_version::words::split(&single), Ok(words.clone()));
         let escape = |word: &String| word.replace('\\', r"\\").replace('"', "\\\"");
         let double = String::from_iter(words.iter().map(|word| format!("\t\"{}\"", escape(word))));
-        prop_assert_eq!(words::split(&double), Ok(words));
+        prop_assert_eq!(quorate_version::words::split(&double), Ok(words));
     }
 }

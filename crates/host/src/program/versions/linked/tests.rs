@@ -1,5 +1,6 @@
 use super::*;
-use crate::program::{Profile, versions::ProgramVersions};
+use crate::program::versions::ProgramVersions;
+use quorate_version::Profile;
 
 /// Writes a release whose package says `word`, and whose machine is `machine`.
 fn release(word: &str, machine: &str) -> tempfile::TempDir {

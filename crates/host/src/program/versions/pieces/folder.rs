@@ -9,7 +9,6 @@
 
 use super::Segment;
 use crate::program::{
-    Profile,
     files::list_entries,
     versions::{
         linked::{self, LinkedFiles},
@@ -20,6 +19,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::versions::NoOffer;
 use quorate_system::files::short;
 use quorate_types::Digest;
+use quorate_version::Profile;
 use std::{
     collections::BTreeMap,
     ffi::OsString,

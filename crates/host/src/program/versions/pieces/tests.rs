@@ -1,5 +1,7 @@
 use super::*;
-use crate::program::{DumpRules, Profile, RootArchive, states::tests::Fixture};
+use crate::program::states::tests::Fixture;
+use quorate_image::RootArchive;
+use quorate_version::{DumpRules, Profile};
 use std::{os::unix::fs::PermissionsExt as _, time::Duration};
 
 const FILES: [(&str, &str); 5] = [

@@ -147,7 +147,9 @@ fn no_write_hides_behind_a_stamp() {
     let plain = |path: &Path| fs::write(path, "gin").unwrap();
     let backdated = |path: &Path| {
         let time = path.metadata().unwrap().modified().unwrap();
-        fs::write(path, "gin").and_then(|()| files::set_time(path, time)).unwrap();
+        fs::write(path, "gin")
+            .and_then(|()| quorate_system::entries::set_time(path, time))
+            .unwrap();
     };
     let mapped = |path: &Path| {
         let script = "import mmap, os, sys; m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); \
@@ -190,7 +192,7 @@ fn silent_damage_is_found_and_its_state_is_discarded_if_a_vouched_one_exists() {
         };
         fs::write(&file, "gin").unwrap();
         ids.insert(&file.metadata().unwrap(), id);
-        ids.write(&files::stamps(&kept));
+        ids.write(&quorate_version::layout::stamps(&kept));
         assert!((0..REHASH_PERIOD).any(|_| {
             store.forget_states_in(&kept).unwrap();
             store.pack_newest().is_err()

@@ -1,7 +1,8 @@
 //! Files that ordinary programs rarely write.
 
 use super::*;
-use crate::program::files::{hole_bytes, set_exact_time};
+use crate::program::files::hole_bytes;
+use quorate_system::entries::set_exact_time;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use std::{fs::File, os::unix::fs::FileExt as _};
 

@@ -1,8 +1,7 @@
 //! The files of one member, and the steps that change them.
 
 use crate::program::{
-    Profile, ProgramPlan,
-    files::{self, ROOTS},
+    ProgramPlan,
     states::{
         DumpOrder, KEPT_PREFIX, KeptStates, NextState, PackedState,
         kept_layer::KeptLayer,
@@ -13,6 +12,10 @@ use crate::program::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_rollup::units::Position;
 use quorate_types::Index;
+use quorate_version::{
+    Profile,
+    layout::{self, ROOTS},
+};
 use std::{fs, path::Path};
 
 /// The file with the program's data, which it keeps in both of its folders.
@@ -171,7 +174,7 @@ impl Store {
         for root in ROOTS {
             fs::write(self.plan.home.join(root).join(DATA_FILE), data).unwrap();
         }
-        let uploads = files::work(&self.plan.home).join("uploads");
+        let uploads = layout::work(&self.plan.home).join("uploads");
         if fs::create_dir(&uploads).is_ok() {
             fs::write(uploads.join("photo"), "pixels").unwrap();
         }

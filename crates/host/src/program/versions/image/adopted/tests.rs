@@ -1,8 +1,7 @@
 use super::*;
-use crate::program::{
-    ImageRules, Mechanism,
-    versions::root::{Layout, image::tests::Built},
-};
+use crate::program::versions::tests::store_with;
+use quorate_image::fixtures::Built;
+use quorate_version::{ImageRules, Mechanism, roots::Layout};
 use serde_json::json;
 use std::os::unix::net::UnixListener;
 use tar::EntryType::{Regular, Symlink};
@@ -31,19 +30,18 @@ impl Stopped {
         let process = json!({ "Cmd": ["serve"], "ExposedPorts": { "80/tcp": {} } });
         let built = Built::new(process, &[&layer]);
         let image = built.image();
-        built.unpack_as(&image, Layout::Container);
+        let store = store_with(&built, &[Layout::Container]);
         let volumes = ["/srv/shop/db".to_owned()].into();
         let rules = Profile {
             root: Some(image.archive.id.hash().to_string()),
             image: Some(ImageRules { volumes, ..ImageRules::default() }),
             ..Profile::NEWEST.with(Mechanism::DEFAULT.into(), Vec::new())
         };
-        let start =
-            ImageStart::of_program(&built.store(), &rules, r#"["serve"]"#, None).unwrap().unwrap();
+        let start = ImageStart::of_program(&store, &rules, r#"["serve"]"#, None).unwrap().unwrap();
         let home = tempfile::tempdir().unwrap();
         files::recreate(home.path(), None, None).unwrap();
         start.fill_volumes(home.path(), None, false).unwrap();
-        let changes = files::changes(home.path());
+        let changes = quorate_version::layout::changes(home.path());
         fs::create_dir_all(changes.join("srv/shop/db")).unwrap();
         let mut shell = std::process::Command::new("sh");
         assert!(shell.args(["-ec", script]).current_dir(changes).status().unwrap().success());
@@ -56,7 +54,7 @@ impl Stopped {
     }
 
     fn work(&self, path: &str) -> PathBuf {
-        files::work(self.home.path()).join(path)
+        quorate_version::layout::work(self.home.path()).join(path)
     }
 
     fn files(&self, folder: &str) -> Vec<String> {
@@ -76,7 +74,7 @@ fn a_new_volume_gets_the_files_that_the_program_saw() {
         echo photo >added; ln added linked; chmod 640 added; ln -s /etc/passwd link
         echo new >emptied/new; chmod 300 emptied; mkfifo pipe; mknod deleted c 0 0",
     );
-    let changes = files::changes(stopped.home.path()).join("srv/shop/uploads");
+    let changes = quorate_version::layout::changes(stopped.home.path()).join("srv/shop/uploads");
     let flags = rustix::fs::XattrFlags::empty();
     rustix::fs::setxattr(changes.join("emptied"), "user.overlay.opaque", b"y", flags).unwrap();
     drop(UnixListener::bind(changes.join("socket")).unwrap());
@@ -86,7 +84,7 @@ fn a_new_volume_gets_the_files_that_the_program_saw() {
     assert!(about("link").is_symlink() && about("pipe").file_type().is_fifo());
     assert_eq!(["added", "emptied"].map(|name| about(name).mode() & 0o777), [0o640, 0o300]);
     // Only the superuser could list it otherwise.
-    files::restore_permissions(&stopped.work("uploads/emptied"), 0o500);
+    quorate_system::entries::restore_permissions(&stopped.work("uploads/emptied"), 0o500);
     ["link", "pipe"]
         .iter()
         .for_each(|it| fs::remove_file(stopped.work("uploads").join(it)).unwrap());

@@ -1,0 +1,57 @@
+//! Confines a program's processes, and gives them agreed time and randomness.
+//!
+//! A program runs below a *guard*: the running binary, started again with [`GUARD_COMMAND`], which
+//! calls [`run_program`]. The guard builds the sandbox, traces the program, and stops it in order.
+//! It gets a job with plain paths and flags, then messages through a pipe, and some mapped files.
+//! It returns each [`Notice`], and whether the program has saved its data.
+//!
+//! - **Nothing outlives its replica.** When the pipe closes, the guard kills everything below it.
+//! - **The sandbox is the security boundary,** and the tracer is none.
+//! - **It knows an edition's `Behaviour`, but no `Profile`,** and nothing of logs or replicas.
+//! - **Logs replay through the tracer's values,** so those never change within an edition.
+//!
+//! | module | job |
+//! |---|---|
+//! | `sandbox` | limits what a program can reach, and runs the processes around it |
+//! | `tracer` | answers its system calls with agreed values |
+//! | `clock_file`, `preload`, `request_starts` | give it those values without the tracer |
+//! | `timer_file` | tells the tracer the time, and which timer fires |
+//! | `mail_file` | carries its mail from its network |
+//! | `messages`, `exceptions` | what sandbox and tracer are told |
+//! | `notices` | what the tracer tells operators |
+//! | `port`, `listener` | claim its port, and list its sockets |
+//! | `threads` | finds out whether it rests |
+//! | `descendants`, `exits`, `process_status` | find, kill and examine its processes |
+//!
+//! `build.rs` compiles the C code that runs inside a program, from the folders beside `src`.
+
+pub mod clock_file;
+pub mod descendants;
+mod exceptions;
+mod exits;
+pub mod listener;
+pub mod mail_file;
+pub mod messages;
+pub mod notices;
+pub mod port;
+pub mod preload;
+mod process_status;
+pub mod request_starts;
+pub mod sandbox;
+pub mod threads;
+pub mod timer_file;
+#[cfg_attr(not(target_arch = "x86_64"), path = "tracer/unsupported.rs")]
+mod tracer;
+
+pub use descendants::parent_of;
+pub use exceptions::{Allowance, Author, SandboxExceptions};
+pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard, OUTSIDE_CALL, network::MissingPorts};
+pub use port::Port;
+pub use sandbox::{
+    access::POSTGRES_SOCKETS,
+    guard::{GUARD_COMMAND, guarded_command, run_program},
+    kernel::KernelFeatures,
+    rules::port_range,
+};
+
+pub use tracer::is_go;
