@@ -22,7 +22,7 @@ use quorate_proof::PolicyChain;
 use quorate_replica::epochs::committee_of;
 use quorate_sandbox::Author;
 use quorate_types::Digest;
-use quorate_version::{Mechanism, Profile, Readiness};
+use quorate_version::{Mechanism, Readiness};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -131,19 +131,16 @@ impl Outsider<'_> {
         own: &Path,
         listener: &Listener,
     ) -> ProgramPlan {
-        let line = versions_in(self.backup).folder(&first).join("line");
-        let command = fs::read_to_string(line).unwrap_or_default();
+        // The start reads the stored version itself, and reports one that it cannot read.
+        let mut version = versions_in(self.backup).get(&first).unwrap_or_default();
+        version.files = None;
         let closed = [self.backup.to_owned(), own.join("secrets")];
         let wait = bounded(waits.start_wait_ms.unwrap_or(0), Duration::ZERO);
         let timeout = bounded(waits.save_timeout_ms.unwrap_or(0), WAIT_MIN);
         ProgramPlan {
-            notices: listener.notice_board(Profile::of(&command).has(Mechanism::Trace)),
-            command: command.into(),
+            notices: listener.notice_board(version.profile().has(Mechanism::Trace)),
+            version,
             number: 0,
-            files: None,
-            root: None,
-            env_file: None,
-            further: Default::default(),
             inherits: None,
             home: own.join("program"),
             closed: [&closed, self.secrets].concat(),

@@ -42,7 +42,7 @@ mod ui;
 mod verify;
 mod version;
 
-use crate::{Console, Exit, Failure, Program, setup::compose::TakesCompose};
+use crate::{Console, Exit, Failure, Program};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
@@ -149,17 +149,6 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns the command, if it takes Compose files in place of options.
-    pub(crate) fn with_compose(&mut self) -> Option<&mut dyn TakesCompose> {
-        match self {
-            Self::Dev(command) => Some(command),
-            Self::Init(command) => Some(command),
-            Self::Deploy(command) => Some(command),
-            Self::Doctor(doctor::Doctor::Determinism(command)) => Some(command),
-            _ => None,
-        }
-    }
-
     /// Returns what it does, if it can take long without printing anything by itself.
     pub(crate) fn first_phase(&self) -> Option<&'static str> {
         Some(match self {

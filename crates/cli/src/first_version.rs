@@ -5,8 +5,8 @@ use crate::{Console, Failure, files};
 use quorate_gateway::ProgramRules;
 use quorate_host::program::versions::{ProgramVersions, VersionHashes};
 use quorate_types::{Digest, Index};
-use quorate_version::Profile;
-use std::{fs, path::Path};
+use quorate_version::{Profile, Version};
+use std::path::Path;
 
 pub(crate) const CODE: &str = "first-version-differs";
 
@@ -35,9 +35,11 @@ impl Comparison {
     }
 }
 
-pub(crate) fn hash(command: &str, files: Option<&Path>) -> Result<VersionHashes, Failure> {
+pub(crate) fn hash(version: &Version, files: Option<&Path>) -> Result<VersionHashes, Failure> {
     let scratch = files::create_temp_folder("quorate-version")?;
-    let hashes = VersionHashes::of(command, files, &scratch);
+    let mut version = version.clone();
+    version.files = files.map(Path::to_owned);
+    let hashes = VersionHashes::of(&version, &scratch);
     files::remove_folder(&scratch);
     hashes.map_err(|error| Failure::failed(error.code(), error))
 }
@@ -66,7 +68,7 @@ pub(crate) fn with_gateway(own: VersionHashes, rules: Option<ProgramRules>) -> C
 /// Compares with a backup, whose log has `deployed` some versions.
 pub(crate) fn with_backup(
     own: Digest,
-    command: &str,
+    version: &Version,
     store: &ProgramVersions,
     deployed: &[(Index, Digest)],
 ) -> Comparison {
@@ -88,32 +90,25 @@ pub(crate) fn with_backup(
         Vec::from_iter(folders).join(" or ")
     );
     if let [first] = &candidates[..]
-        && let Ok(stored) = fs::read_to_string(store.folder(first).join("line"))
+        && let Ok(stored) = store.get(first)
     {
-        reason = format!("{reason}. {}", differing_part(command, &stored));
+        reason = format!("{reason}. {}", first_difference(version, &stored));
     }
     Comparison::Different(reason)
 }
 
-/// Names the first part in which two versions with these stored command lines differ.
-fn differing_part(own: &str, stored: &str) -> String {
-    let root = Profile::of(stored).root;
-    if own == stored {
-        return "Only the files differ".to_owned();
-    }
-    if Profile::of(own).env_file != Profile::of(stored).env_file {
-        return "It has another --env-file".to_owned();
-    }
-    if Profile::of(own).bundle != Profile::of(stored).bundle {
-        return "It has another Compose file".to_owned();
-    }
-    if Profile::of(own).root == root {
-        return "The line differs".to_owned();
-    }
-    match root {
-        Some(id) if Profile::of(stored).image.is_some() => format!("It has the image sha256:{id}"),
-        Some(hash) => format!("It has another root, whose archive has the SHA-256 {hash}"),
-        None => "It has no root".to_owned(),
+/// Names the first part in which the backup's version differs.
+fn first_difference(own: &Version, stored: &Version) -> String {
+    let Profile { root, image, .. } = stored.profile();
+    match (stored.differences(own).first(), root) {
+        (None, _) if own.text() == stored.text() => "Only the files differ".to_owned(),
+        (None | Some(&"--run"), _) => "The line differs".to_owned(),
+        (Some(&"--root"), None) => "It has no root".to_owned(),
+        (Some(&("--root" | "--image")), Some(id)) => match image {
+            Some(_) => format!("It has the image sha256:{id}"),
+            None => format!("It has another root, whose archive has the SHA-256 {id}"),
+        },
+        (Some(option), _) => format!("It has another {option}"),
     }
 }
 
@@ -122,6 +117,15 @@ mod tests {
     use super::{Comparison::*, *};
     use crate::console::OutputFormat;
     use quorate_types::Wire as _;
+    use std::fs;
+
+    fn version(text: &str) -> Version {
+        Version::parse(text.to_owned()).unwrap()
+    }
+
+    fn hash(text: &str, files: Option<&Path>) -> Result<VersionHashes, Failure> {
+        super::hash(&version(text), files)
+    }
 
     #[test]
     fn a_backup_shows_other_files_another_argument_and_a_later_version() {
@@ -129,20 +133,23 @@ mod tests {
         let app = tempfile::tempdir().unwrap();
         let store = ProgramVersions::beside(&home.path().join("program"));
         let own = |line| hash(line, Some(app.path())).unwrap().version;
-        assert!(matches!(with_backup(own("run"), "run", &store, &[]), Unclear(_)));
+        assert!(matches!(with_backup(own("run"), &version("run"), &store, &[]), Unclear(_)));
         let [first, later] =
             ["run", "run 2"].map(|line| store.add(line, Some(app.path())).unwrap().0);
         let deployed = [(Index(5), later)];
-        assert_eq!(with_backup(own("run"), "run", &store, &deployed), Equal);
+        assert_eq!(with_backup(own("run"), &version("run"), &store, &deployed), Equal);
         for line in ["run 2", "run 3"] {
-            assert!(matches!(with_backup(own(line), line, &store, &deployed), Different(_)));
+            assert!(matches!(
+                with_backup(own(line), &version(line), &store, &deployed),
+                Different(_)
+            ));
         }
-        assert!(matches!(with_backup(later, "run 2", &store, &[]), Unclear(_)));
+        assert!(matches!(with_backup(later, &version("run 2"), &store, &[]), Unclear(_)));
         fs::write(store.path().join("first"), first.to_wire()).unwrap();
-        assert!(matches!(with_backup(later, "run 2", &store, &[]), Different(_)));
+        assert!(matches!(with_backup(later, &version("run 2"), &store, &[]), Different(_)));
         fs::write(app.path().join("price"), "120").unwrap();
         for is_allowed in [false, true] {
-            let result = with_backup(own("run"), "run", &store, &[])
+            let result = with_backup(own("run"), &version("run"), &store, &[])
                 .enforce(is_allowed, &Console::new(OutputFormat::Text));
             assert_eq!(result.is_ok(), is_allowed);
         }
@@ -185,9 +192,9 @@ mod tests {
         let rooted = Profile { root: Some(hash.clone()), ..Profile::default() }.join("run");
         for (own, part) in [("run", "files differ"), ("walk", "line differs"), (&rooted, "no root")]
         {
-            let found = with_backup(Digest::ZERO, own, &store, &[]);
+            let found = with_backup(Digest::ZERO, &version(own), &store, &[]);
             assert!(matches!(&found, Different(reason) if reason.ends_with(part)), "{found:?}");
         }
-        assert!(differing_part("run", &rooted).ends_with(&hash));
+        assert!(first_difference(&version("run"), &version(&rooted)).ends_with(&hash));
     }
 }

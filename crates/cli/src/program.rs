@@ -77,9 +77,8 @@ impl Program {
             return failure.exit.into();
         }
         let matches = self.arguments().try_get_matches();
-        let parsed = matches.and_then(|given| Ok((Arguments::from_arg_matches(&given)?, given)));
-        let (arguments, given) = match parsed {
-            Ok(parsed) => parsed,
+        let arguments = match matches.and_then(|given| Arguments::from_arg_matches(&given)) {
+            Ok(arguments) => arguments,
             Err(parse_error) => return print_parse_error(&parse_error),
         };
         let console = Console::new(arguments.output);
@@ -87,9 +86,7 @@ impl Program {
         arguments.command.first_phase().into_iter().for_each(|it| console.watch_silence(it));
         let result = match &self.name_error {
             Some(error) => Err(Failure::usage("service-name", error)),
-            None => self
-                .apply_compose_files(arguments.command, &given, &console)
-                .and_then(|command| command.run(&self, &console)),
+            None => arguments.command.run(&self, &console),
         };
         if let Err(failure) = &result {
             console.failure(failure);
@@ -99,58 +96,6 @@ impl Program {
         console.failure(&write_failure);
         // The command's own failure takes precedence over the failure to print.
         if exit == Exit::Done { write_failure.exit.into() } else { exit.into() }
-    }
-
-    /// Reads the Compose files that a command names, and parses it again with their options.
-    #[cfg(target_os = "linux")]
-    fn apply_compose_files(
-        &self,
-        mut command: Command,
-        given: &clap::ArgMatches,
-        console: &Console,
-    ) -> Result<Command, Failure> {
-        let files = command.with_compose().map(|it| it.take_files()).transpose()?;
-        let files = files.unwrap_or_default();
-        console.set_detail(Some("reading the Compose files and their images".to_owned()));
-        let read = files.read(console);
-        console.set_detail(None);
-        let Some(application) = read? else { return Ok(command) };
-        let parser = self.arguments();
-        let (further, unknown) =
-            crate::setup::compose::further_arguments(&application, &parser, given);
-        if matches!(command, Command::Deploy(_)) && !unknown.is_empty() && !console.is_json() {
-            console.note(format_args!("note: only a new cluster gets {}", unknown.join(", ")));
-        }
-        let mut words = Vec::from_iter(std::env::args_os());
-        if matches!(command, Command::Init(_)) {
-            // After --member, the parser would not see that the files name a program.
-            words.retain(|word| word != "--" && !files.files.iter().any(|file| word == file));
-            words.push("--".into());
-            words.extend(files.files.iter().map(Into::into));
-        }
-        let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
-        words.splice(end..end, further.into_iter().map(Into::into));
-        let parsed =
-            parser.try_get_matches_from(words).and_then(|it| Arguments::from_arg_matches(&it));
-        let conflict = |error: clap::Error| {
-            let cause = crate::setup::compose::cause_of(&error);
-            Failure::usage("compose", format!("with the keys of x-quorate, {cause}"))
-        };
-        let mut command = parsed.map_err(conflict)?.command;
-        if let Some(command) = command.with_compose() {
-            command.take_files().and_then(|_read| command.adopt(application))?;
-        }
-        Ok(command)
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn apply_compose_files(
-        &self,
-        command: Command,
-        _given: &clap::ArgMatches,
-        _console: &Console,
-    ) -> Result<Command, Failure> {
-        Ok(command)
     }
 
     pub(crate) fn services(&self) -> &Services {

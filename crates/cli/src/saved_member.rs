@@ -2,15 +2,10 @@
 //! and the common secrets.
 
 use crate::{Console, Failure, files::canonical_folder, setup};
-use quorate_config::{
-    Config,
-    init::{FurtherSpec, ImageSpec, ProgramSpec},
-};
-use quorate_host::program::ProgramPlan;
-use quorate_image::Image;
-use quorate_version::{Bundle, DumpScript, FurtherImage, parse_digest};
+use quorate_config::{Config, init::ProgramSetup};
+use quorate_image::{Image, RootArchive, VersionChange};
+use quorate_version::{Bundle, DumpScript, EnvFile, FilesError, Version, parse_digest};
 use std::{
-    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
 };
@@ -20,28 +15,31 @@ use std::{
 pub(crate) fn first_version(
     saved: &Config,
     console: &Console,
-) -> Result<Option<ProgramSpec>, Failure> {
+) -> Result<Option<ProgramSetup>, Failure> {
     let table = &saved.file().instance;
     let Some(plan) = saved.program() else { return Ok(None) };
-    let own = ProgramSpec {
+    let own = ProgramSetup {
         readiness: table.readiness(),
         start_timeout_ms: Some(table.start_timeout_ms),
         call_timeout_ms: Some(table.call_timeout_ms),
         read_routes: table.read_routes.clone(),
         // The chain supplies the rules.
-        ..ProgramSpec::default()
+        ..ProgramSetup::default()
     };
     // A member that has joined without the version takes what it needs from the backup.
-    let Some(run) = table.run.clone() else { return Ok(Some(own)) };
-    let rules = plan.rules().clone();
-    let root_option = if rules.image.is_some() { "--image" } else { "--root" };
-    let parts =
-        [(root_option, &plan.root), ("--files", &plan.files), ("--env-file", &plan.env_file)];
-    let parts = parts.iter().filter_map(|(name, path)| Some((*name, path.as_ref()?)));
-    let images = plan.further.images.values().map(|path| ("--with", path));
-    let scripts = plan.further.scripts.iter().map(|path| ("--dump", path));
-    let bundle = plan.further.bundle.iter().map(|path| ("the services' settings", path));
-    let parts = Vec::from_iter(parts.chain(bundle).chain(images).chain(scripts));
+    let Some(run) = &table.run else { return Ok(Some(own)) };
+    let Version { files, inputs, .. } = &plan.version;
+    let root_option = if plan.rules().image.is_some() { "--image" } else { "--root" };
+    let parts = [
+        (root_option, &inputs.root),
+        ("--files", files),
+        ("--env-file", &inputs.env_file),
+        ("the services' settings", &inputs.bundle),
+    ];
+    let parts = parts.into_iter().filter_map(|(name, path)| Some((name, path.as_ref()?)));
+    let images = inputs.images.values().map(|path| ("--with", path));
+    let scripts = inputs.scripts.iter().map(|path| ("--dump", path));
+    let parts = Vec::from_iter(parts.chain(images).chain(scripts));
     if let Some((_, path)) = parts.iter().find(|(_, path)| !is_in_folder(saved, path)) {
         let warning = format!(
             "{} is missing, or lies outside the folder of --config; put it there, or pass the \
@@ -51,63 +49,48 @@ pub(crate) fn first_version(
         console.warning(crate::first_version::CODE, &warning);
         return Ok(None);
     }
-    note_default("the command", &crate::members::printable(&run), console);
+    note_default("the command", &crate::members::printable(run), console);
     for (option, path) in parts {
         note_default(option, &path.display().to_string(), console);
     }
-    let image = match plan.root.as_ref().zip(rules.image) {
-        Some((path, rules)) => {
-            Some(ImageSpec { image: Image::read(path).map_err(setup::refusal)?, rules, run: None })
-        }
-        None => None,
-    };
-    let root = match &image {
-        Some(spec) => Some(spec.image.archive.clone()),
-        None => setup::read_root(plan.root.as_deref())?,
-    };
-    Ok(Some(ProgramSpec {
-        run,
-        files: plan.files.as_deref().map(canonical_folder).transpose()?,
-        root,
-        image,
-        env_file: setup::read_env_file(plan.env_file.as_deref())?,
-        bundle: plan
-            .further
-            .bundle
-            .as_deref()
-            .map(Bundle::read)
-            .transpose()
-            .map_err(setup::refusal)?,
-        further: read_further(plan)?,
-        scripts: read_scripts(plan)?,
-        dump_entries: rules.dump.and_then(|dump| dump.entries),
-        copies_files: true,
-        ..own
-    }))
+    let mut version = read_inputs(&plan.version).map_err(setup::refusal)?;
+    version.files = files.as_deref().map(canonical_folder).transpose()?;
+    Ok(Some(ProgramSetup { version, copies_files: true, ..own }))
 }
 
-fn read_further(plan: &ProgramPlan) -> Result<Vec<FurtherSpec>, Failure> {
-    let mut specs = Vec::new();
-    for rules in plan.rules().with.clone() {
-        if let Some(path) = plan.further.images.get(&rules.name) {
-            let image = Image::read(path).map_err(setup::refusal)?;
-            // A recovery compares this with the chain's.
-            let id = image.archive.id.hash().to_string();
-            specs.push(FurtherSpec { image, rules: FurtherImage { id, ..rules } });
+/// Reads and hashes a saved version's inputs again. A recovery compares them with the chain's.
+fn read_inputs(saved: &Version) -> Result<VersionChange, FilesError> {
+    let (rules, inputs) = (saved.profile().clone(), &saved.inputs);
+    let mut version = VersionChange {
+        line: saved.line().to_owned(),
+        env_file: inputs.env_file.as_deref().map(EnvFile::read).transpose()?,
+        bundle: inputs.bundle.as_deref().map(Bundle::read).transpose()?,
+        ..VersionChange::default()
+    };
+    if let Some(path) = &inputs.root {
+        version.image = rules.image.is_some().then(|| Image::read(path)).transpose()?;
+        let of_image = version.image.as_ref().map(|image| Ok(image.archive.clone()));
+        version.root = Some(of_image.unwrap_or_else(|| RootArchive::read(path))?);
+        version.rules.image = rules.image;
+    }
+    for mut further in rules.with {
+        if let Some(path) = inputs.images.get(&further.name) {
+            let image = Image::read(path)?;
+            further.id = image.archive.id.hash().to_string();
+            version.further.insert(further.name.clone(), image);
+            version.rules.with.push(further);
         }
     }
-    Ok(specs)
-}
-
-fn read_scripts(plan: &ProgramPlan) -> Result<BTreeMap<String, DumpScript>, Failure> {
-    let files = plan.further.scripts.iter().map(|path| DumpScript::read(path));
-    let own = files.collect::<Result<Vec<_>, _>>().map_err(setup::refusal)?;
+    let own: Vec<_> =
+        inputs.scripts.iter().map(|it| DumpScript::read(it)).collect::<Result<_, _>>()?;
     let find = |(name, hash): (String, String)| {
         let hash = parse_digest(&hash)?;
         let script = own.iter().find(|script| script.hash() == hash).cloned();
         Some((name, script.or_else(|| DumpScript::built_in_with(&hash))?))
     };
-    Ok(plan.rules().dump.clone().unwrap_or_default().scripts.into_iter().filter_map(find).collect())
+    version.scripts =
+        rules.dump.into_iter().flat_map(|dump| dump.scripts).filter_map(find).collect();
+    Ok(version)
 }
 
 /// Returns and names the files with a program's common secrets.

@@ -9,6 +9,7 @@ mod late_member;
 mod outbox;
 mod relay;
 mod root;
+mod version;
 
 pub(crate) use agreement::{AgreementArguments, check_network, drop_missing_mechanisms};
 pub(crate) use dumps::DumpArguments;
@@ -16,19 +17,22 @@ pub(crate) use image::{ImageArguments, refusal};
 pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
 pub(crate) use relay::RelayArgument;
-pub(crate) use root::{check_apart, check_root, read_env_file, read_root, warn_of_variables};
+pub(crate) use root::{check_apart, check_root, read_env_file, read_root};
+pub(crate) use version::VersionOptions;
 
-use crate::{Console, Exit, Failure, Program, files::canonical_folder};
+use crate::{Console, Exit, Failure, files::canonical_folder};
 use clap::ArgGroup;
-use compose::{ComposeArguments, ComposeFiles};
+use compose::{Keys, fill};
+use image::options_refusal;
 use quorate_compose::Application;
 use quorate_config::{
-    AnswerRules, ConfigFile, InitError, InstanceTable, create_service, init::ProgramSpec,
+    AnswerRules, ConfigFile, InitError, InstanceTable, create_service, init::ProgramSetup,
     is_external,
 };
-use quorate_image::RootArchive;
+use quorate_image::VersionChange;
 use quorate_protocol::EngineKind;
-use quorate_version::{Change, EnvFile, FurtherImage, Profile, Readiness};
+use quorate_service::Services;
+use quorate_version::{FurtherImage, ImageRules, Readiness, Version};
 use std::{
     path::{Path, PathBuf},
     sync::OnceLock,
@@ -102,24 +106,21 @@ pub(crate) struct ProgramArguments {
     /// command line, the machine's other users cannot see them
     #[arg(long, value_name = "FILE", requires = "program")]
     env_file: Option<PathBuf>,
-    /// It may be a pipe, so it is read once.
-    #[arg(skip)]
-    variables: OnceLock<Result<Option<EnvFile>, Failure>>,
     /// For a program that keeps all its state in files: restart it from those files after this many
     /// log entries, or requests with layer 2. The files then replace the earlier requests. 0 means
     /// never
     #[arg(long, value_name = "ENTRIES", requires = "program")]
-    checkpoint_entries: Option<u64>,
+    pub(crate) checkpoint_entries: Option<u64>,
     #[command(flatten)]
-    dumps: DumpArguments,
+    pub(crate) dumps: DumpArguments,
     /// For a program that listens before it is ready: the text that it prints once it is ready
     #[arg(long, value_name = "TEXT", requires = "program")]
-    ready_output: Option<String>,
+    pub(crate) ready_output: Option<String>,
     /// For a program that listens before it is ready and prints nothing: how long to wait after
     /// each start
     #[arg(long, value_name = "MS", requires = "program")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
-    start_wait_ms: Option<u64>,
+    pub(crate) start_wait_ms: Option<u64>,
     /// How long to wait for a program to start listening [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub(crate) start_time: Option<u64>,
@@ -133,41 +134,59 @@ pub(crate) struct ProgramArguments {
     #[arg(value_parser = |it: &str| quorate_version::route::check(it).map(|()| it.to_owned()))]
     read_route: Vec<String>,
     #[command(flatten)]
-    agreement: AgreementArguments,
+    pub(crate) agreement: AgreementArguments,
+    /// What replaces the options for images.
+    #[arg(skip)]
+    application: Option<Application>,
+    #[arg(skip)]
+    version: OnceLock<Result<VersionChange, Failure>>,
 }
 
 impl ProgramArguments {
-    /// Returns the Compose files of a command with these options.
-    pub(crate) fn take_files(&mut self, named: &mut ComposeArguments) -> ComposeFiles {
-        ComposeFiles::new(std::mem::take(&mut named.compose), &mut self.env_file)
-    }
-
-    /// Replaces the options for images with what those files describe.
-    pub(crate) fn adopt(&mut self, application: Application) {
-        self.dumps.adopt(&application);
-        self.image.adopt(application);
+    /// Reads the Compose files, if there are any, and takes their keys. Returns the other keys.
+    pub(crate) fn read_files(
+        &mut self,
+        files: &[PathBuf],
+        console: &Console,
+    ) -> Result<(AnswerArguments, OutboxArguments), Failure> {
+        self.application = compose::read(files, &mut self.env_file, console)?;
+        let Keys { program: keys, answers, outbox } = Keys::of(self.application())?;
+        fill(&mut self.checkpoint_entries, keys.checkpoint_entries);
+        fill(&mut self.ready_output, keys.ready_output);
+        fill(&mut self.start_wait_ms, keys.start_wait_ms);
+        fill(&mut self.start_time, keys.start_time);
+        fill(&mut self.call_timeout, keys.call_timeout);
+        fill(&mut self.read_route, keys.read_route);
+        self.dumps.fill_from(keys.dumps);
+        self.agreement.fill_from(keys.agreement);
+        Ok((answers, outbox))
     }
 
     pub(crate) fn application(&self) -> Option<&Application> {
-        self.image.application()
+        self.application.as_ref()
     }
 
     /// Whether the options name a program that the replicas run.
     fn is_given(&self) -> bool {
-        self.run.is_some() || self.image.is_given()
+        self.run.is_some() || self.has_image()
     }
 
-    fn variables(&self) -> Result<Option<EnvFile>, Failure> {
-        self.variables.get_or_init(|| read_env_file(self.env_file.as_deref())).clone()
+    fn has_image(&self) -> bool {
+        self.image.is_given() || self.application.is_some()
     }
 
-    /// Returns the version's line and its root, as far as the options name them.
-    fn line_and_root(&self) -> Result<(Option<String>, Option<RootArchive>), Failure> {
-        let Some((image, _)) = self.image.asked()? else {
-            return Ok((self.run.clone(), read_root(self.root.as_deref())?));
+    /// Returns the version that the options name, without its files.
+    fn version(&self) -> Result<&VersionChange, Failure> {
+        let options = VersionOptions {
+            application: self.application(),
+            image: &self.image,
+            run: self.run.as_deref(),
+            root: self.root.as_deref(),
+            env_file: self.env_file.as_deref(),
+            dumps: &self.dumps,
+            agreement: &self.agreement,
         };
-        let line = self.image.line(image, self.run.as_deref())?;
-        Ok((Some(line), Some(image.archive.clone())))
+        self.version.get_or_init(|| options.read()).as_ref().map_err(Failure::clone)
     }
 
     /// Returns the options that the session tier lacks, and whether each is given.
@@ -175,7 +194,7 @@ impl ProgramArguments {
         [
             ("--users", self.agreement.users.is_some()),
             ("--dump", self.dumps.is_given()),
-            ("--image or a Compose file", self.image.is_given()),
+            ("--image or a Compose file", self.has_image()),
             ("--root", self.root.is_some()),
             ("--env-file", self.env_file.is_some()),
             ("--read-route", !self.read_route.is_empty()),
@@ -190,9 +209,11 @@ impl ProgramArguments {
     /// accepts them beside `--service`.
     pub(crate) fn warn_of_doubts(&self, console: &Console) {
         if self.is_given() {
-            self.image.warn_of_doubts(console);
-            let variables = self.variables().unwrap_or_default();
-            return warn_of_variables(variables.as_ref(), self.image.is_given(), console);
+            // A refusal is left to the command.
+            return self
+                .version()
+                .into_iter()
+                .for_each(|it| self.image.warn_of_doubts(it, console));
         }
         let given = [
             ("--files", self.files.is_some()),
@@ -219,7 +240,7 @@ impl ProgramArguments {
 
     /// Warns if a program gets no files, unlike under `dev`.
     pub(crate) fn warn_without_files(&self, console: &Console) {
-        let has_root = self.root.as_deref().is_some_and(root::names_file) || self.image.is_given();
+        let has_root = self.root.as_deref().is_some_and(root::names_file) || self.has_image();
         if self.run.is_some() && self.files.is_none() && !has_root {
             let warning = "without --files, the program starts in an empty folder";
             console.warning("program-no-files", warning);
@@ -234,48 +255,33 @@ impl ProgramArguments {
         )
     }
 
-    /// Returns each option but `--files`, and whether a configuration has another value.
+    /// Returns options other than `--files`, and whether a configuration has another value.
     pub(crate) fn compare(
         &self,
         table: &InstanceTable,
     ) -> Result<Vec<(&'static str, bool)>, Failure> {
+        let first = table.first_version(Path::new("")).unwrap_or_default();
+        let asked = self.version()?;
+        let line = if self.is_given() { &asked.line } else { first.line() };
+        let of_version = Version::new(asked.over(first.profile()), line).differences(&first);
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
-        let first = Profile::of_names(&table.agree).unwrap_or_default();
-        let (line, root) = self.line_and_root()?;
-        let has_other_root = root.map(|root| root.id) != first.root_id();
-        let env_file = self.variables()?.map(|file| file.hash());
-        let further = table.further_images();
-        let with = FurtherImage::inherit(&self.image.further()?.rules, &further);
-        let bundle = self.application().map(|it| it.bundle.in_edition(first.edition).hash());
-        let has_other_services =
-            bundle != first.bundle_hash() || has_other_root || with != Ok(further.clone());
-        let own = [
-            ("Compose file", bundle.is_some() && has_other_services),
-            ("--with", with != Ok(further)),
-            ("--image", self.image.is_given() && has_other_root),
-            ("--root", self.root.is_some() && has_other_root),
-            ("--env-file", self.env_file.is_some() && env_file != first.env_file_hash()),
-            (
-                CHECKPOINTS_OPTION,
-                differs(&self.checkpoint_entries, &table.checkpoint_entries.or(Some(0))),
-            ),
-            ("--dump", self.dumps.differ_from(&first)?),
-            ("--run", differs(&line, &table.run)),
+        let entries = table.checkpoint_entries.or(Some(0));
+        let others = [
+            (CHECKPOINTS_OPTION, differs(&self.checkpoint_entries, &entries)),
             ("--ready-output", differs(&self.ready_output, &table.ready_output)),
             ("--start-wait-ms", differs(&self.start_wait_ms, &table.start_wait_ms)),
             ("--start-time", differs(&start_ms, &Some(table.start_timeout_ms))),
             ("--call-timeout", differs(&self.call_timeout, &Some(table.call_timeout_ms))),
             ("--read-route", !self.read_route.is_empty() && self.read_route != table.read_routes),
         ];
-        let of_image = self.image.compare(&first.image.unwrap_or_default())?;
-        Ok(own.into_iter().chain(of_image).chain(self.agreement.compare(table)?).collect())
+        Ok(of_version.into_iter().map(|option| (option, true)).chain(others).collect())
     }
 
     /// Like [`Self::spec`], for a new cluster, whose program must be able to start.
     pub(crate) fn cluster_spec(
         &self,
         in_place: Option<&Path>,
-    ) -> Result<Option<ProgramSpec>, Failure> {
+    ) -> Result<Option<ProgramSetup>, Failure> {
         self.check_timeouts()?;
         self.agreement.check_edition()?;
         let spec = self.spec(in_place)?;
@@ -286,7 +292,18 @@ impl ProgramArguments {
                 "--dump-entries needs --checkpoint-entries",
             ));
         }
-        self.image.check_has_volume().and(Ok(spec))
+        spec.iter().try_for_each(|spec| self.check_has_volume(&spec.version)).and(Ok(spec))
+    }
+
+    /// Refuses an image without a volume, unless the options say that it needs none.
+    fn check_has_volume(&self, version: &VersionChange) -> Result<(), Failure> {
+        if let Some(application) = &self.application {
+            return application.check_has_volume().map_err(compose::refusal);
+        }
+        let Some(asked) = version.rules.image.clone() else { return Ok(()) };
+        // An application may keep everything in its database.
+        let last = version.further.values().next().map(|_image| ImageRules::default());
+        asked.inheriting(last.as_ref()).map(drop).map_err(options_refusal)
     }
 
     fn check_timeouts(&self) -> Result<(), Failure> {
@@ -302,44 +319,26 @@ impl ProgramArguments {
 
     /// Returns the program. With `in_place`, replicas use the files where they are, by default in
     /// that folder. Without it, each replica gets a copy.
-    pub(crate) fn spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
+    pub(crate) fn spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSetup>, Failure> {
         if !self.is_given() {
             return Ok(None);
         }
-        let (line, root) = self.line_and_root()?;
-        let implied = if self.image.is_given() { None } else { in_place };
-        let files = program_folder(self.files.as_deref(), implied)?;
-        let (copies_files, checkpoint_entries) =
-            (in_place.is_none(), self.checkpoint_entries.filter(|entries| *entries > 0));
+        let mut version = self.version()?.clone();
+        let implied = if self.has_image() { None } else { in_place };
+        version.files = program_folder(self.files.as_deref(), implied)?;
+        FurtherImage::inherit(&version.rules.with, &[]).map_err(options_refusal)?;
+        check_apart(version.root.as_ref(), version.files.as_deref())?;
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
-        let readiness = Readiness { output: self.ready_output.clone(), wait };
-        let change = self.agreement.asked()?;
-        let asked = change.named();
-        let spec = ProgramSpec {
-            run: line.unwrap_or_default(),
-            files,
-            copies_files,
-            root,
-            image: self.image.spec(self.run.as_deref())?,
-            env_file: self.variables()?,
-            bundle: self.application().map(|application| application.bundle.clone()),
-            further: self.image.further()?.specs().map_err(refusal)?,
-            scripts: self.dumps.scripts()?,
-            dump_entries: self.dumps.entries(),
-            checkpoint_entries,
-            readiness,
-            mechanisms: (change.mechanisms != Change::Keep).then_some(asked.mechanisms),
-            edition: self.agreement.edition,
-            replace: asked.replace,
+        let spec = ProgramSetup {
+            version,
+            copies_files: in_place.is_none(),
+            checkpoint_entries: self.checkpoint_entries.filter(|entries| *entries > 0),
+            readiness: Readiness { output: self.ready_output.clone(), wait },
+            has_outbox: false,
             start_timeout_ms: self.start_time.map(|it| it * 1_000),
             call_timeout_ms: self.call_timeout,
             read_routes: self.read_route.clone(),
-            has_outbox: false,
-            own_ports: asked.own_ports,
-            mail: asked.mail,
-            users: asked.users,
         };
-        check_apart(spec.root.as_ref(), spec.files.as_deref())?;
         agreement::check_rules(&spec).and(Ok(Some(spec)))
     }
 }
@@ -350,11 +349,11 @@ impl ProgramArguments {
 pub(crate) struct AnswerArguments {
     /// Rewrite the instances' JSON bodies in canonical form: members sorted by name, no whitespace
     #[arg(long)]
-    canonical_json: bool,
+    pub(crate) canonical_json: bool,
     /// A response header whose value differs between instances. It is dropped, so proofs do not
     /// cover it
     #[arg(long, value_name = "NAME")]
-    volatile_field: Vec<String>,
+    pub(crate) volatile_field: Vec<String>,
     /// An additional request header that instances see and proofs cover, in lower case
     #[arg(long, value_name = "NAME")]
     request_field: Vec<String>,
@@ -364,6 +363,14 @@ pub(crate) struct AnswerArguments {
 }
 
 impl AnswerArguments {
+    pub(crate) fn fill_from(&mut self, keys: Self) {
+        let Self { canonical_json, volatile_field, request_field, response_field } = keys;
+        fill(&mut self.canonical_json, canonical_json);
+        fill(&mut self.volatile_field, volatile_field);
+        fill(&mut self.request_field, request_field);
+        fill(&mut self.response_field, response_field);
+    }
+
     pub(crate) fn warn_of_conflicts(&self, console: &Console) {
         for name in self.response_field.iter().filter(|name| self.volatile_field.contains(name)) {
             warn_of_ignored(
@@ -396,8 +403,10 @@ impl AnswerArguments {
 }
 
 /// Returns the service of a new cluster, which must be built in or an HTTP program.
-pub(crate) fn service_for(program: &Program, requested: Option<String>) -> Result<String, Failure> {
-    let services = program.services();
+pub(crate) fn service_for(
+    services: &Services,
+    requested: Option<String>,
+) -> Result<String, Failure> {
     let service = requested.unwrap_or_else(|| services.first().to_owned());
     if !is_external(&service) {
         create_service(&service, services).map_err(|error| Failure::usage(error.code(), error))?;
@@ -447,8 +456,7 @@ pub(crate) fn warn_of_public_development(config: &Path, console: &Console) {
     }
 }
 
-pub(crate) fn print_tls_advice(program: &Program, console: &Console) {
-    let name = program.name();
+pub(crate) fn print_tls_advice(name: &str, console: &Console) {
     console.note(format_args!(
         "gateways that other machines reach must use TLS. Before starting, each organisation gets\n\
          a certificate for its host, from any authority, and adds it to its quorate.toml:\n  \

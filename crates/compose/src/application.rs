@@ -10,8 +10,10 @@ use crate::{
     service::DraftService,
     tree::{Place, Problem},
 };
-use quorate_image::Image;
-use quorate_version::{Bundle, BundleContents, DumpScript};
+use quorate_image::{Image, VersionChange};
+use quorate_version::{
+    Bundle, BundleContents, DumpScript, FurtherImage, ImageRules, ProfileChange,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -232,5 +234,38 @@ fn add_declared_volumes(service: &mut DraftService, image: &Image, report: &Repo
     }
     for doubt in image.doubts(&[]) {
         report.note("check these volumes", format!("{}: {doubt}", settings.name));
+    }
+}
+
+impl Application {
+    /// Returns the version that it describes, without the keys at the top of `x-quorate`.
+    #[must_use]
+    pub fn version(&self) -> VersionChange {
+        let mut further = self.images.clone();
+        let image = further.remove(&self.program);
+        let with = self.bundle.contents().services.iter().filter_map(|service| {
+            Some(FurtherImage {
+                name: service.name.clone(),
+                id: further.get(&service.name)?.archive.id.hash().to_string(),
+                ports: self.named_ports.get(&service.name).cloned(),
+                ..FurtherImage::default()
+            })
+        });
+        let own = ImageRules {
+            port: Some(self.port),
+            name: Some(self.program.clone()),
+            ..ImageRules::default()
+        };
+        let mut version = VersionChange {
+            rules: ProfileChange { image: Some(own), with: with.collect(), ..Default::default() },
+            line: Bundle::line_of(&self.program),
+            root: image.as_ref().map(|image| image.archive.clone()),
+            image,
+            further,
+            bundle: Some(self.bundle.clone()),
+            ..VersionChange::default()
+        };
+        self.dumps.iter().for_each(|(name, script)| version.set_script(name, script.clone()));
+        version
     }
 }

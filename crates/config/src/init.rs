@@ -13,9 +13,12 @@
 //! this module creates an empty vote log, because a replica that finds none has lost its disk.
 
 pub(crate) mod groups;
+mod program;
 mod sites;
 
 pub use groups::GroupPlan;
+pub use program::ProgramSetup;
+pub(crate) use program::{PROGRAM_DIR, copy_inputs, copy_names, copy_program};
 pub use sites::SitePlan;
 
 pub use crate::config::PORT_STEP;
@@ -23,8 +26,8 @@ pub use crate::config::PORT_STEP;
 use crate::{
     answers::AnswerRules,
     config::{
-        self, Config, ConfigError, ConfigFile, InstanceTable, ListenTable, OrderingTable,
-        SnapshotsTable, is_loopback,
+        self, Config, ConfigError, ConfigFile, ListenTable, OrderingTable, SnapshotsTable,
+        is_loopback,
     },
     data::DataFolder,
     joint_error::JointSetupError,
@@ -34,8 +37,6 @@ use crate::{
 use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
-use quorate_host::program::copy_portably;
-use quorate_image::{Image, RootArchive};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
@@ -45,12 +46,8 @@ use quorate_system::{
     files::{self, Staging},
 };
 use quorate_types::Chain;
-use quorate_version::{
-    Bundle, DumpRules, DumpScript, EnvFile, FilesError, FurtherImage, ImageRules, Mechanism,
-    Profile, Readiness,
-};
+use quorate_version::{FilesError, Mechanism};
 use std::{
-    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
@@ -72,166 +69,12 @@ pub const STAGING_LABEL: &str = "cluster";
 /// The placeholder for the replica's id in the address of its service instance.
 pub const REPLICA_PLACEHOLDER: &str = "{i}";
 
-/// The folder of the program's files, inside a replica's folder.
-pub(crate) const PROGRAM_DIR: &str = "program";
-
-/// The archive beside it, with the first version's root.
-pub(crate) const ROOT_FILE: &str = "root.tar";
-
-/// The file beside it, with the first version's variables.
-pub(crate) const ENV_FILE: &str = "program.env";
-
-/// The file beside it, with the first version's bundle.
-pub(crate) const BUNDLE_FILE: &str = "services.bundle";
-
 /// The initial `copy.call_timeout_ms` for a program. When all replicas share a machine, a login
 /// with a slow password hash takes seconds, and would time out on all of them.
 pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
 
 /// How much longer than for its call a request waits at a new gateway.
 const ORDERING_MARGIN_MS: u64 = 5_000;
-
-/// A program that each replica runs as its service instance.
-#[derive(Clone, Debug, Default)]
-pub struct ProgramSpec {
-    /// The command that starts the program. It may contain `{port}`, `{i}` and `{dir}`.
-    pub run: String,
-    /// The folder of the program's files.
-    pub files: Option<PathBuf>,
-    /// The root file system that replaces the machine's.
-    pub root: Option<RootArchive>,
-    /// The image, if that root is one. `run` is then its line.
-    pub image: Option<ImageSpec>,
-    /// The program's own environment variables.
-    pub env_file: Option<EnvFile>,
-    /// The settings of its services, if it has a Compose file.
-    pub bundle: Option<Bundle>,
-    /// The images that run beside it.
-    pub further: Vec<FurtherSpec>,
-    /// The dump scripts, by the names of their images.
-    pub scripts: BTreeMap<String, DumpScript>,
-    /// The entries between dumps, unless that is the default.
-    pub dump_entries: Option<u64>,
-    /// Whether each replica's folder gets a copy of the files, which makes it self-contained.
-    /// Otherwise the configuration points to the originals, and edits apply at the next start.
-    pub copies_files: bool,
-    /// The number of log entries between checkpoints. It must be `None` for a program that keeps
-    /// state in memory.
-    pub checkpoint_entries: Option<u64>,
-    /// The conditions under which the program is ready for requests.
-    pub readiness: Readiness,
-    /// The mechanisms, unless they are the default ones.
-    pub mechanisms: Option<BTreeSet<Mechanism>>,
-    /// Whether its service has an outbox, which adds `offline` to the default mechanisms.
-    pub has_outbox: bool,
-    /// The edition, unless it is the default one.
-    pub edition: Option<u8>,
-    /// The loopback ports of the program's own servers.
-    pub own_ports: BTreeSet<u16>,
-    /// The `HOST:PORT` of its mail server.
-    pub mail: Option<String>,
-    /// The organisations that sign for their people.
-    pub users: Option<quorate_version::UserRules>,
-    /// What is replaced in response bodies.
-    pub replace: Vec<quorate_version::BodyRule>,
-    /// How long the program may take to listen, unless that is the default.
-    pub start_timeout_ms: Option<u64>,
-    /// How long it may take to respond, unless that is the default.
-    pub call_timeout_ms: Option<u64>,
-    /// The routes whose reads need no ordering.
-    pub read_routes: Vec<String>,
-}
-
-/// A container image, with the options that go with it.
-#[derive(Clone, Debug)]
-pub struct ImageSpec {
-    /// The image.
-    pub image: Image,
-    /// Its volumes and its port.
-    pub rules: ImageRules,
-    /// The operator's replacement for its `Cmd`.
-    pub run: Option<String>,
-}
-
-/// An image that runs beside the program's.
-#[derive(Clone, Debug)]
-pub struct FurtherSpec {
-    /// The image.
-    pub image: Image,
-    /// Its name, its volumes and its command.
-    pub rules: FurtherImage,
-}
-
-impl FurtherSpec {
-    /// Returns the name of its copy in a replica's folder.
-    pub(crate) fn file_name(&self) -> String {
-        format!("with-{}.tar", self.rules.name)
-    }
-}
-
-impl ProgramSpec {
-    /// Returns the rules of the program's first version.
-    #[must_use]
-    pub fn rules(&self) -> Profile {
-        let defaults =
-            Mechanism::DEFAULT.into_iter().chain(self.has_outbox.then_some(Mechanism::Offline));
-        let defaults = defaults.chain(self.has_worker().then_some(Mechanism::Timers));
-        let mechanisms = self.mechanisms.clone().unwrap_or_else(|| defaults.collect());
-        let edition = self.edition.unwrap_or(Profile::NEWEST.edition);
-        let root = self.root.as_ref().map(|root| root.id.hash().to_string());
-        let env_file = self.env_file.as_ref().map(|file| file.hash().to_string());
-        let image = self.image.as_ref().map(|spec| spec.rules.clone());
-        let hashes = self.scripts.iter().map(|(name, script)| (name.clone(), script.asked_name()));
-        let asked = DumpRules { scripts: hashes.collect(), entries: self.dump_entries };
-        let dump = DumpRules::inherit(Some(asked.in_edition(edition)), None);
-        let with = self.further.iter().map(|spec| spec.rules.clone()).collect();
-        let own_ports = self.own_ports.clone();
-        let bundle =
-            self.bundle.as_ref().map(|bundle| bundle.in_edition(edition).hash().to_string());
-        let base =
-            Profile { mail: self.mail.clone(), users: self.users.clone(), ..Profile::NEWEST };
-        Profile { edition, root, image, env_file, bundle, with, dump, own_ports, ..base }
-            .with(mechanisms, self.replace.clone())
-    }
-
-    /// A worker acts outside of requests, so only `timers` make its instances agree.
-    fn has_worker(&self) -> bool {
-        let bundle = self.bundle.as_ref();
-        self.further.iter().any(|spec| spec.image.config.is_worker(&spec.rules, bundle))
-    }
-
-    /// Returns the name of a further image's copy. Services share that of their image.
-    fn file_name_of(&self, further: &FurtherSpec) -> String {
-        let id = further.image.archive.id;
-        if self.bundle.is_none() {
-            return further.file_name();
-        }
-        if self.root.as_ref().is_some_and(|root| root.id == id) {
-            return ROOT_FILE.to_owned();
-        }
-        self.further
-            .iter()
-            .find(|first| first.image.archive.id == id)
-            .unwrap_or(further)
-            .file_name()
-    }
-
-    /// Whether this is a version. Otherwise it has only the timeouts of a new member, which will
-    /// fetch what it needs.
-    #[must_use]
-    pub fn is_named(&self) -> bool {
-        !self.run.is_empty()
-    }
-
-    /// Returns the scripts that are not built in, with the names of their copies.
-    pub(crate) fn own_scripts(&self) -> impl Iterator<Item = (String, &DumpScript)> {
-        let own = self.scripts.iter().filter(|(_name, script)| !script.is_built_in());
-        own.map(|(name, script)| match name.as_str() {
-            DumpRules::OWN => ("dump.script".to_owned(), script),
-            _ => (format!("dump-{name}.script"), script),
-        })
-    }
-}
 
 /// The description of a cluster to create.
 #[derive(Clone, Debug)]
@@ -245,7 +88,7 @@ pub struct ClusterPlan {
     /// The service's name or URL. In a URL, `{i}` is replaced by the replica's id.
     pub service: String,
     /// The program that the replicas run, if any. It overrides `service`.
-    pub program: Option<ProgramSpec>,
+    pub program: Option<ProgramSetup>,
     /// The first gateway's port. Replica i adds i for its gateway, 100 + i for its operations
     /// listener, and 200 + i for its links.
     pub port: u16,
@@ -453,63 +296,6 @@ pub(crate) fn add_layer2(file: &mut ConfigFile, layer2: Vec<String>, gateways: V
     file.limits.body_bytes_max = BODY_BYTES_MAX;
 }
 
-/// Copies the program's files into a replica's folder, if the plan asks for it.
-pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), InitError> {
-    let program = plan.program.as_ref().filter(|program| program.copies_files);
-    let Some(files) = program.and_then(|program| program.files.as_ref()) else { return Ok(()) };
-    let destination = folder.join(PROGRAM_DIR);
-    if let (Ok(dir), Ok(files)) = (plan.dir.canonicalize(), files.canonicalize())
-        && dir.starts_with(&files)
-    {
-        let reason = format!(
-            "this folder contains {}, so its keys would be copied too; use separate folders",
-            plan.dir.display()
-        );
-        return Err(FilesError::System { path: files, reason }.into());
-    }
-    make_folder(&destination)?;
-    Ok(copy_portably(files, &destination)?)
-}
-
-/// Copies the first version's inputs to `staged`, unless a member's `folder` has them.
-pub(crate) fn copy_inputs(
-    plan: &ClusterPlan,
-    folder: &Path,
-    staged: &Path,
-) -> Result<(), InitError> {
-    let Some(program) = &plan.program else { return Ok(()) };
-    let is_missing = |name: &str| folder.join(name).symlink_metadata().is_err();
-    if let Some(root) = &program.root
-        && program.copies_files
-        && is_missing(ROOT_FILE)
-    {
-        root.copy_to(&staged.join(ROOT_FILE))?;
-    }
-    for spec in program.further.iter().filter(|it| program.file_name_of(it) == it.file_name()) {
-        if program.copies_files && is_missing(&spec.file_name()) {
-            spec.image.archive.copy_to(&staged.join(spec.file_name()))?;
-        }
-    }
-    // Variables are always copied, because they may have come through a pipe.
-    if let Some(file) = &program.env_file
-        && is_missing(ENV_FILE)
-    {
-        let path = staged.join(ENV_FILE);
-        file.write(&path).map_err(unwritable(&path))?;
-    }
-    if let Some(bundle) = &program.bundle
-        && is_missing(BUNDLE_FILE)
-    {
-        let path = staged.join(BUNDLE_FILE);
-        bundle.write(&path).map_err(unwritable(&path))?;
-    }
-    for (name, script) in program.own_scripts().filter(|(name, _script)| is_missing(name)) {
-        let path = staged.join(name);
-        script.write(&path).map_err(unwritable(&path))?;
-    }
-    Ok(())
-}
-
 fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {
     plan.check_sites()?;
     // CometBFT needs one more port, above that of the links.
@@ -626,7 +412,7 @@ pub(crate) fn config_file(
         snapshots: SnapshotsTable::default(),
         log: config::LogTable::default(),
         limits: limits(plan),
-        instance: instance_table(plan),
+        instance: program::instance_table(plan),
         outbox: config::OutboxTable { destinations: plan.outbox.clone(), ..Default::default() },
         mail: config::MailTable::default(),
         thresholds: None,
@@ -649,38 +435,6 @@ fn limits(plan: &ClusterPlan) -> Limits {
     let certify_timeout_ms =
         needed_ms.clamp(defaults.certify_timeout_ms, config::CERTIFY_TIMEOUT_MS_MAX);
     Limits { certify_timeout_ms, ..defaults }
-}
-
-fn instance_table(plan: &ClusterPlan) -> InstanceTable {
-    let table = InstanceTable::from_answer_rules(&plan.answers);
-    let Some(program) = &plan.program else { return table };
-    let place = |copy: &str, original: &PathBuf| {
-        if program.copies_files { copy.into() } else { original.clone() }
-    };
-    let archive_of = |spec: &FurtherSpec| {
-        (spec.rules.name.clone(), place(&program.file_name_of(spec), &spec.image.archive.path))
-    };
-    let run_of = |spec: &FurtherSpec| Some((spec.rules.name.clone(), spec.rules.run.clone()?));
-    InstanceTable {
-        with: program.further.iter().map(archive_of).collect(),
-        with_run: program.further.iter().filter_map(run_of).collect(),
-        run: program.is_named().then(|| program.run.clone()),
-        share_versions: Some(config::ShareVersions::Both),
-        agree: program.rules().names(),
-        replace: program.replace.clone(),
-        read_routes: program.read_routes.clone(),
-        start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
-        root: program.root.as_ref().map(|root| place(ROOT_FILE, &root.path)),
-        env_file: program.env_file.is_some().then(|| ENV_FILE.into()),
-        bundle: program.bundle.is_some().then(|| BUNDLE_FILE.into()),
-        dump_scripts: program.own_scripts().map(|(name, _script)| name.into()).collect(),
-        files: program.files.as_ref().map(|files| place(PROGRAM_DIR, files)),
-        call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),
-        checkpoint_entries: program.checkpoint_entries,
-        ready_output: program.readiness.output.clone(),
-        start_wait_ms: u64::try_from(program.readiness.wait.as_millis()).ok().filter(|ms| *ms > 0),
-        ..table
-    }
 }
 
 /// Derives the chain's id from the members' keys and a random value.

@@ -30,10 +30,9 @@ pub use public::PublicMember;
 use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        BUNDLE_FILE, ClusterPlan, ENV_FILE, FurtherSpec, InitError, NewCluster, POLICY_FILE,
-        PORT_STEP, PROGRAM_DIR, ProgramSpec, ROOT_FILE, add_layer2, begin_staging, check_absent,
-        commit_staging, config_file, config_text, copy_inputs, copy_program, groups::Division,
-        write_new,
+        ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, ProgramSetup,
+        add_layer2, begin_staging, check_absent, commit_staging, config_file, config_text,
+        copy_inputs, copy_names, copy_program, groups::Division, write_new,
     },
     member::{MEMBER_FILE, MemberFile},
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
@@ -246,7 +245,8 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     if let MemberRole::Sequencer(me) = role {
         (file.replica, file.sequencer) = (None, Some(me));
     }
-    let run = plan.program.iter().map(|program| ("copy.run".to_owned(), program.run.clone()));
+    let run =
+        plan.program.iter().map(|program| ("copy.run".to_owned(), program.version.line.clone()));
     let body_rules = file.instance.replace.iter().map(ToString::to_string);
     let rules = file.instance.agree.iter().cloned().chain(body_rules).enumerate();
     let run = run.chain(rules.map(|(at, rule)| (format!("copy.agree[{at}]"), rule)));
@@ -261,11 +261,10 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
 
 /// Returns the rules that the options name. The default edition is the newest in the member files,
 /// so that members get the same chain, whichever release they run.
-fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Profile {
+fn program_rules(program: &ProgramSetup, replicas: &[PublicMember]) -> Profile {
     let newest = replicas.iter().filter_map(|member| member.edition).max();
     // The edition also decides which built-in script a name means.
-    let edition = Some(program.edition.or(newest).unwrap_or_default());
-    ProgramSpec { edition, ..program.clone() }.rules()
+    program.rules_in(newest.unwrap_or_default())
 }
 
 /// Returns what the members agree on about their groups.
@@ -331,21 +330,8 @@ fn advice(plan: &ClusterPlan) -> String {
         true => ("this sequencer has never answered a request", "keys/program.key"),
         false => ("this replica has never voted", "keys/common.key"),
     };
-    let names = [
-        "keys/cluster.txt",
-        secret,
-        "quorate.toml",
-        POLICY_FILE,
-        PROGRAM_DIR,
-        ROOT_FILE,
-        ENV_FILE,
-        BUNDLE_FILE,
-        "data",
-    ];
-    let inputs = plan.program.iter().flat_map(ProgramSpec::own_scripts).map(|(name, _script)| name);
-    let images =
-        plan.program.iter().flat_map(|program| &program.further).map(FurtherSpec::file_name);
-    let names = names.into_iter().map(str::to_owned).chain(inputs).chain(images);
+    let names = ["keys/cluster.txt", secret, "quorate.toml", POLICY_FILE, "data"];
+    let names = names.into_iter().map(str::to_owned).chain(copy_names(plan.program.as_ref()));
     let created: Vec<_> = names.filter(|name| plan.dir.join(name).exists()).collect();
     format!(
         "if the earlier command had a mistake and {unused}, on any machine, stop it, move these \

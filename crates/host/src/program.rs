@@ -45,7 +45,7 @@ pub use files::reserve::make_room;
 pub use mail_spool::{MailSpool, SpooledMail};
 pub use output_files::OutputFiles;
 pub use people::DOCTOR;
-pub use plan::{FurtherInputs, ProgramPlan, Saving, SecretFolders};
+pub use plan::{ProgramPlan, Saving, SecretFolders};
 pub(crate) use running::{ClockView, Health, Pace, Timeline, VersionRules};
 pub use running::{
     Program, SETTLE_FACTOR,

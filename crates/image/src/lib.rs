@@ -11,6 +11,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `change` | holds what an operator asks for: a [`VersionChange`], with its images |
 //! | `asked`, `placing` | find an image's volumes, and where they and its mounts lead |
 //! | `process`, `users`, `further` | derive its first process and its user; check its ports |
 //! | `root` | offers both kinds of archives |
@@ -20,6 +21,7 @@
 //! | `stream`, `entries` | read an archive's bytes and its headers |
 
 mod asked;
+mod change;
 mod entries;
 #[cfg(any(test, feature = "fixtures"))]
 #[allow(missing_docs)]
@@ -38,3 +40,5 @@ pub mod users;
 pub use further::check_ports;
 pub use image::config::ImageConfig;
 pub use root::{Image, RootArchive};
+
+pub use change::VersionChange;

@@ -1,6 +1,6 @@
 //! Says what a version of a program is, and what that program sees. It starts no process.
 //!
-//! A version is a command line with its [`Profile`], its files and its inputs, named by one hash.
+//! A [`Version`] is a command line with its [`Profile`], its files and its inputs, named by one hash.
 //! The profile holds the rules under which it runs, and is written in front of the command line.
 //! It names each input by a hash: a root or an image, variables, dump scripts and a [`Bundle`].
 //!
@@ -12,6 +12,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `version` | holds one version, and compares two |
 //! | `rules` | reads, writes and changes a profile |
 //! | `bundle`, `env_file`, `scripts` | define the formats of the inputs |
 //! | `roots`, `owners`, `image_parts` | name a root, its files' owners, and what a sandbox mounts |
@@ -41,6 +42,7 @@ pub mod rules;
 pub mod scripts;
 pub mod subnet;
 mod text;
+mod version;
 pub mod words;
 
 pub use body_rules::{BodyRule, BodyRules};
@@ -59,10 +61,12 @@ pub use rules::{
     further::FurtherImage,
     mechanism::Mechanism,
     one_off::OneOff,
-    preamble::{ProfileError, ProgramCommand},
+    preamble::ProfileError,
     profile::Profile,
     users::{Organisation, UserRules},
     volumes::ImageRules,
 };
 pub use scripts::DumpScript;
 pub use text::{parse_digest, quote_for_shell};
+
+pub use version::{Inputs, Version};

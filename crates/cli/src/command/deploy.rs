@@ -17,7 +17,10 @@ use crate::{
     files::load_sequencer,
     operations::{TargetArguments, TargetReplicas},
     runtime::block_on,
-    setup::compose::{self, ComposeFiles, TakesCompose},
+    setup::{
+        VersionOptions,
+        compose::{self, Keys, fill},
+    },
     status::{self, acceptances_text},
 };
 use handed::Handed;
@@ -26,10 +29,8 @@ use quorate_client::{Authorities, Endpoint};
 use quorate_compose::Application;
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
-use quorate_types::Digest;
-use quorate_version::{
-    Change, EnvFile, Mechanism, Profile, ProfileChange, parse_digest, quote_for_shell,
-};
+use quorate_image::VersionChange;
+use quorate_version::{Change, Mechanism, Profile, parse_digest, quote_for_shell};
 use rollout::Rollout;
 use serde_json::json;
 use std::{
@@ -151,8 +152,9 @@ enum Progress {
     Kept,
 }
 
-impl TakesCompose for Deploy {
-    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
+impl Deploy {
+    /// Divides the sources into the cluster's URL and the Compose files, which it returns.
+    fn take_sources(&mut self) -> Result<Vec<PathBuf>, Failure> {
         let has_options = self.run.is_some() || self.image.is_given() || self.again.is_some();
         let is_url = |text: &String| {
             text.contains("://") || has_options && !compose::has_compose_name(Path::new(text))
@@ -169,25 +171,40 @@ impl TakesCompose for Deploy {
         } else if !files.is_empty() && (has_options || has_own_files) {
             "a Compose file is a whole version, so omit --again, --run, --files and the options for images"
         } else {
-            return Ok(ComposeFiles::new(
-                files.iter().map(Into::into).collect(),
-                &mut self.env_file,
-            ));
+            return Ok(files.iter().map(Into::into).collect());
         };
         Err(Failure::usage("arguments", mistake))
     }
 
-    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
-        application.check_has_volume().map_err(compose::refusal)?;
-        self.dumps.adopt(&application);
-        self.image.adopt(application);
+    /// Takes the keys of `x-quorate` that a deployment has options for, and names the others.
+    fn fill_from(&mut self, application: &Application, console: &Console) -> Result<(), Failure> {
+        let Keys { program: keys, answers, .. } = Keys::of(Some(application))?;
+        if self.replace_nothing && keys.agreement.has_body_rules() {
+            let message = "x-quorate has body rules, so remove those, or omit --replace-nothing";
+            return Err(Failure::usage("compose", message));
+        }
+        fill(&mut self.checkpoint_entries, keys.checkpoint_entries);
+        fill(&mut self.ready_output, keys.ready_output);
+        fill(&mut self.start_wait_ms, keys.start_wait_ms);
+        fill(&mut self.volatile_field, answers.volatile_field);
+        self.dumps.fill_from(keys.dumps);
+        self.agreement.fill_from(keys.agreement);
+        let parser = <Self as clap::Args>::augment_args(clap::Command::new("deploy"));
+        let mut others = Vec::from_iter(application.options.keys().map(String::as_str));
+        others.retain(|key| parser.get_arguments().all(|option| option.get_long() != Some(key)));
+        if !others.is_empty() && !console.is_json() {
+            console.note(format_args!("note: only a new cluster gets {}", others.join(", ")));
+        }
         Ok(())
     }
-}
 
-impl Deploy {
     /// Proposes the version, or accepts it.
     pub(crate) fn run(mut self, console: &Console) -> Result<Exit, Failure> {
+        let application = compose::read(&self.take_sources()?, &mut self.env_file, console)?;
+        if let Some(application) = &application {
+            self.fill_from(application, console)?;
+            application.check_has_volume().map_err(compose::refusal)?;
+        }
         // In `--again URL`, the URL is the cluster's.
         if let Some(again) = &mut self.again
             && again.contains("://")
@@ -197,9 +214,8 @@ impl Deploy {
         }
         self.target.default_to_own_member(console);
 
-        let variables = crate::setup::read_env_file(self.env_file.as_deref())?;
-        crate::setup::warn_of_variables(variables.as_ref(), self.image.is_given(), console);
-        self.image.warn_of_doubts(console);
+        let version = &self.version(application.as_ref())?;
+        self.image.warn_of_doubts(version, console);
         block_on(async {
             if let [path] = &self.target.config[..]
                 && let Some(config) = load_sequencer(path)?
@@ -211,7 +227,7 @@ impl Deploy {
                     );
                     return Ok(Exit::Done);
                 }
-                let (request, _handed) = self.request(variables.as_ref(), Some(&config.keys))?;
+                let (request, _handed) = self.request(version, Some(&config.keys))?;
                 sequencer::deploy(path, &config, request, console).await?;
                 return Ok(Exit::Done);
             }
@@ -221,7 +237,7 @@ impl Deploy {
             let groups = self.target.all_groups().await?;
             let is_alone = groups.len() == 1;
             for target in groups {
-                match async { self.deploy_to(&target?, variables.as_ref(), console).await }.await {
+                match async { self.deploy_to(&target?, version, console).await }.await {
                     Ok(()) => changed = true,
                     Err(failure) if is_alone => return Err(failure),
                     Err(failure) if failure.code == "deploy-same-version" => {
@@ -246,24 +262,25 @@ impl Deploy {
     async fn deploy_to(
         &self,
         target: &TargetReplicas,
-        variables: Option<&EnvFile>,
+        version: &VersionChange,
         console: &Console,
     ) -> Result<(), Failure> {
         if let Some(group) = target.group.as_ref().filter(|_| !console.is_json()) {
             console.line(format_args!("group     {group}"));
         }
         let keys = target.keys.as_ref().map(|(keys, _origin)| keys.as_path());
-        let (mut request, mut handed) = self.request(variables, keys)?;
-        if let Some((application, home)) =
-            self.image.application().zip(target.program_home.as_ref())
-        {
-            handed.images(home, application.images.values().map(|it| &it.archive), &mut request)?;
+        let (mut request, mut handed) = self.request(version, keys)?;
+        if let Some(home) = target.program_home.as_ref().filter(|_| version.bundle.is_some()) {
+            let images = version.image.iter().chain(version.further.values());
+            handed.images(home, images.map(|it| &it.archive), &mut request)?;
         }
         let authorities = self.target.cacert.authorities();
         let lacks_version =
             rules::check_replicas(&target.operations, &authorities, &request, console).await?;
         rules::warn_of_lost_files(&target.operations, &request, console).await;
-        if let (Some((image, rules)), None) = (self.image.asked()?, self.image.application()) {
+        if let (Some(image), Some(rules), None) =
+            (&version.image, &version.rules.image, &version.bundle)
+        {
             if rules.port.is_none() {
                 let exposed = image.config.exposed_ports();
                 rules::warn_of_kept_port(&target.operations, &authorities, &exposed, console).await;
@@ -340,7 +357,7 @@ impl Deploy {
             return Ok(());
         }
         if matches!(progress, Progress::AwaitingQuorum(_)) {
-            console.note(self.advice_for_others(&version));
+            console.note(self.advice_for_others(&version, request.bundle.is_some()));
             // A replica with a hold follows nobody.
             if checkpoint.is_some() && self.discard.is_empty() {
                 console
@@ -363,7 +380,7 @@ impl Deploy {
         Ok(())
     }
 
-    fn advice_for_others(&self, version: &str) -> String {
+    fn advice_for_others(&self, version: &str, has_compose: bool) -> String {
         if self.again.is_some() {
             let discard = |path: &String| format!(" --discard {}", quote_for_shell(path));
             return format!(
@@ -371,7 +388,7 @@ impl Deploy {
                 String::from_iter(self.discard.iter().map(discard))
             );
         }
-        if self.image.application().is_some() {
+        if has_compose {
             return "the other operators must deploy the same version; `quorate pack` makes one \
                     file for them"
                 .to_owned();
@@ -381,70 +398,63 @@ impl Deploy {
             .to_owned()
     }
 
-    /// Returns the rules that the options name, apart from the version's inputs.
-    fn asked_rules(&self) -> Result<ProfileChange, Failure> {
+    /// Reads the version that the options and this application name, without its files.
+    fn version(&self, application: Option<&Application>) -> Result<VersionChange, Failure> {
         self.agreement.check_edition()?;
-        let mut asked = self.agreement.asked()?;
+        let alone = Profile { checkpoint_entries: self.checkpoint_entries, ..Profile::default() };
+        alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
+        let options = VersionOptions {
+            application,
+            image: &self.image,
+            run: self.run.as_deref(),
+            root: self.root.as_deref(),
+            env_file: self.env_file.as_deref(),
+            dumps: &self.dumps,
+            agreement: &self.agreement,
+        };
+        let mut version = options.read()?;
+        let rules = &mut version.rules;
         if self.replace_nothing {
-            asked.replace = Change::Remove;
+            rules.replace = Change::Remove;
         }
         let names = self.volatile_field.iter().filter(|name| !name.is_empty());
         let names = names.map(|name| name.to_ascii_lowercase()).collect();
-        asked.volatile = Change::of_option(!self.volatile_field.is_empty(), names);
-        asked.checkpoint_entries = self.checkpoint_entries;
-        let alone = Profile { checkpoint_entries: self.checkpoint_entries, ..Profile::default() };
-        alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
-        asked.folder |= asked != ProfileChange::default();
-        Ok(asked)
+        rules.volatile = Change::of_option(!self.volatile_field.is_empty(), names);
+        rules.checkpoint_entries = self.checkpoint_entries;
+        rules.folder |= self.replace_nothing
+            || rules.volatile != Change::Keep
+            || rules.checkpoint_entries.is_some();
+        Ok(version)
     }
 
     /// Returns the request to the member with these `keys`, or else to a development cluster. It is
     /// valid as long as the second value lives.
     fn request(
         &self,
-        variables: Option<&EnvFile>,
+        version: &VersionChange,
         keys: Option<&Path>,
     ) -> Result<(NewVersion, Handed), Failure> {
-        let mut asked = self.asked_rules()?;
-        let mut line = self.run.clone().unwrap_or_default();
-        let mut archive = crate::setup::read_root(self.root.as_deref())?;
-        if let Some((image, rules)) = self.image.asked()? {
-            line = self.image.line(image, self.run.as_deref())?;
-            (archive, asked.image) = (Some(image.archive.clone()), Some(rules));
-        }
-        let set = |hash: Option<Digest>| {
-            hash.map_or(Change::Remove, |hash| Change::Set(hash.to_string()))
-        };
-        if self.root.is_some() || self.image.is_given() {
-            asked.root = set(archive.as_ref().map(|archive| archive.id.hash()));
-        }
-        if self.env_file.is_some() {
-            asked.env_file = set(variables.map(EnvFile::hash));
-        }
-        let further = self.image.further()?;
-        asked.with.clone_from(&further.rules);
-        asked.dump = self.dumps.asked()?;
-        let implies_files = keys.is_none() && self.again.is_none() && !self.image.is_given();
+        let mut asked = version.asked();
+        let implies_files = keys.is_none() && self.again.is_none() && version.image.is_none();
         let default_files = implies_files.then_some(Path::new("."));
         let files = crate::setup::program_folder(self.files.as_deref(), default_files)?;
-        crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
-        let bundle = self.image.application().map(|application| &application.bundle);
-        asked.bundle = bundle.map(|bundle| bundle.hash().to_string());
+        crate::setup::check_apart(version.root.as_ref(), files.as_deref())?;
+        let (bundle, variables) = (version.bundle.as_ref(), version.env_file.as_ref());
         if bundle.is_some_and(|bundle| bundle.has_odd_host_name()) {
             asked.edition = asked.edition.max(6);
         }
         let mut handed = Handed::default();
-        let scripts = self.dumps.scripts()?.into_values().filter(|script| !script.is_built_in());
-        let images = further.images.iter();
+        let scripts = version.scripts.values().filter(|script| !script.is_built_in());
+        let images = version.further.iter();
         let request = NewVersion {
             images: images
                 .map(|(name, image)| (name.clone(), image.archive.path.clone()))
                 .collect(),
             scripts: scripts.map(|script| script.text().to_owned()).collect(),
-            run: asked.with_needed_edition().join(&line),
+            run: asked.with_needed_edition().join(&version.line),
             again: self.again.as_deref().map(parse_again).transpose()?,
             files,
-            root: archive.map(|archive| archive.path),
+            root: version.root.as_ref().map(|archive| archive.path.clone()),
             env_file: variables.map(|it| handed.secret(keys, |path| it.write(path))).transpose()?,
             bundle: bundle.map(|it| handed.secret(keys, |path| it.write(path))).transpose()?,
             ready_output: self.ready_output.clone(),

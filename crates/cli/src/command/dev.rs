@@ -25,7 +25,7 @@ mod session;
 mod sites;
 mod unused;
 
-use crate::setup::compose::{ComposeArguments, ComposeFiles, TakesCompose};
+use crate::setup::compose::ComposeArguments;
 use crate::{
     Console, Exit, Failure, Program,
     files::{self, create_temp_folder, remove_folder},
@@ -35,7 +35,6 @@ use crate::{
 };
 use cluster::{Cluster, ClusterEvent, Replica};
 use quorate_client::HeldPin;
-use quorate_compose::Application;
 use quorate_config::{
     AnswerRules, ClusterPlan, Config,
     init::{REPLICA_PLACEHOLDER, STAGING_LABEL},
@@ -128,20 +127,13 @@ struct StateFolder {
 /// The replicas and the sequencers of a cluster.
 type Processes = (Vec<Replica>, Vec<layer2::LocalSequencer>);
 
-impl TakesCompose for Dev {
-    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
-        Ok(self.program.take_files(&mut self.compose))
-    }
-
-    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
-        self.program.adopt(application);
-        Ok(())
-    }
-}
-
 impl Dev {
     /// Runs the cluster until a signal stops it.
-    pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+    pub(crate) fn run(mut self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        let (answers, outbox) = self.program.read_files(&self.compose.compose, console)?;
+        self.answers.fill_from(answers);
+        self.outbox.fill_from(outbox);
+
         if self.session.session {
             return session::run(&self, console);
         }
@@ -266,7 +258,7 @@ impl Dev {
             replicas: self.replicas.unwrap_or_else(|| self.replicas_min()),
             dir: dir.to_owned(),
             engine: self.engine.as_deref().map(setup::engine).transpose()?.unwrap_or_default(),
-            service: setup::service_for(program, self.service.clone())?,
+            service: setup::service_for(program.services(), self.service.clone())?,
             program: spec,
             port: self.port.unwrap_or(7400),
             hosts: Vec::new(),

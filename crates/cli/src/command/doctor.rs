@@ -54,15 +54,14 @@ use crate::{
     runtime::{block_on, exit_at_next_signal, stop_signal},
     setup::{
         ProgramArguments, check_network, check_root,
-        compose::{self, ComposeArguments, ComposeFiles, TakesCompose},
+        compose::{self, ComposeArguments},
         drop_missing_mechanisms, warn_of_ignored,
     },
 };
 use instances::{Launcher, Service};
-use quorate_compose::Application;
 use quorate_host::{CallRules, InstanceProblem};
 use quorate_sandbox::NoticeBoard;
-use quorate_version::{Mechanism, quote_for_shell};
+use quorate_version::{Change, Mechanism, quote_for_shell};
 use search::{Found, Search};
 use serde_json::{Value, json};
 use settings::Settings;
@@ -114,9 +113,6 @@ pub(crate) struct Determinism {
     program: ProgramArguments,
     #[command(flatten)]
     compose: ComposeArguments,
-    /// The Compose files, quoted for a shell.
-    #[arg(skip)]
-    named_files: Option<String>,
     /// The requests to send, one JSON object per line [default: a few probes]
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
@@ -151,31 +147,26 @@ fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
     })
 }
 
-impl TakesCompose for Determinism {
-    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
-        let names =
-            self.compose.compose.iter().map(|path| quote_for_shell(&path.to_string_lossy()));
-        self.named_files = Some(Vec::from_iter(names).join(" ")).filter(|names| !names.is_empty());
-        Ok(self.program.take_files(&mut self.compose))
-    }
-
-    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
-        self.program.adopt(application);
-        Ok(())
-    }
-}
-
 impl Determinism {
-    fn run(self, console: &Console) -> Result<Exit, Failure> {
+    fn run(mut self, console: &Console) -> Result<Exit, Failure> {
+        let (answers, _outbox) = self.program.read_files(&self.compose.compose, console)?;
         let mut settings = self.settings()?;
+        settings
+            .rules
+            .volatile
+            .extend(answers.volatile_field.iter().map(|it| it.to_ascii_lowercase()));
+        settings.rules.canonical_json |= answers.canonical_json;
         let started = settings.clone();
         self.warn_of_other_options(&settings.service, console);
-        let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());
+        let adds_runtimes =
+            settings.spec().is_some_and(|it| it.version.rules.mechanisms == Change::Keep);
         if let Service::Managed(spec) = &mut settings.service {
             check_root(spec).and_then(|()| drop_missing_mechanisms(spec, console))?;
             check_network(spec)?;
             note_if_untraced(spec.rules().has(Mechanism::Trace), console);
-            if let Some(first) = spec.users.iter().flat_map(|it| it.organisations.keys()).next() {
+            if let Some(first) =
+                spec.rules().users.iter().flat_map(|it| it.organisations.keys()).next()
+            {
                 let name = format!("{first}.{}", quorate_host::program::DOCTOR);
                 progress::say(console, format!("all requests are those of the person {name}"));
             }
@@ -199,7 +190,7 @@ impl Determinism {
             if let Service::Managed(spec) = &mut settings.service
                 && spec.rules().edition > edition
             {
-                spec.edition.get_or_insert(edition);
+                spec.version.edition.get_or_insert(edition);
             }
         }
         let launcher = recorder.map_or_else(|| Launcher::new(replay.recording.as_ref()), Ok)?;
@@ -244,7 +235,7 @@ impl Determinism {
         let findings = self.program.application().and_then(|it| it.findings.as_ref());
         let written = findings.map(|file| findings::write(file, started, &last.settings));
         // The findings' file has all options then.
-        let options = findings.and(self.named_files.clone()).or_else(|| last.settings.options());
+        let options = findings.and(started.named_files.clone()).or_else(|| last.settings.options());
         let port = self.port.map(|port| format!(" --port {port}")).unwrap_or_default();
         let options = options.map(|options| options + &port);
         if console.is_json() {
@@ -289,13 +280,14 @@ impl Determinism {
     }
 
     fn settings(&self) -> Result<Settings, Failure> {
+        let names = self.compose.compose.iter().map(|it| quote_for_shell(&it.to_string_lossy()));
         Ok(Settings {
             service: match (self.program.spec(Some(Path::new(".")))?, &self.service) {
                 (Some(program), _) => Service::Managed(program.into()),
                 (None, service) => Service::parse(service.as_deref().unwrap_or_default())?,
             },
             rules: self.rules()?,
-            named_files: self.named_files.clone(),
+            named_files: Some(Vec::from_iter(names).join(" ")).filter(|names| !names.is_empty()),
             given_start_timeout: self.program.start_time.map(Duration::from_secs),
             is_call_timeout_given: self.program.call_timeout.is_some() || self.config.is_some(),
             // The warnings are printed at the end, when the program's own ports are known.
@@ -313,12 +305,6 @@ impl Determinism {
                     .hint("use the configuration of a replica whose `service` is a URL")
             })?,
         };
-        if let Some(Application { options, .. }) = self.program.application() {
-            let dropped = options.get("volatile-field").into_iter().flatten();
-            rules.volatile.extend(dropped.map(|name| name.to_ascii_lowercase()));
-            let is_true = |values: &Vec<String>| values.concat().eq_ignore_ascii_case("true");
-            rules.canonical_json |= options.get("canonical-json").is_some_and(is_true);
-        }
         if let Some(milliseconds) = self.program.call_timeout {
             rules.call_timeout = Duration::from_millis(milliseconds);
         }
@@ -395,7 +381,7 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
             .note(format_args!("other requests may need `{name}` in --agree: without it, {loss}"));
     }
     // A further image, such as a database, has its own volumes.
-    let lacks_volumes = match last.settings.spec().and_then(|spec| spec.bundle.as_ref()) {
+    let lacks_volumes = match last.settings.spec().and_then(|spec| spec.version.bundle.as_ref()) {
         Some(bundle) => bundle.volumes().is_empty(),
         None => rules.with.is_empty() && rules.image.is_some_and(|image| image.volumes.is_empty()),
     };

@@ -5,11 +5,10 @@ use crate::{
     groups::{GroupArguments, print_conditions},
     setup::{
         self, AnswerArguments, ENGINE_HELP, OutboxArguments, ProgramArguments,
-        compose::{ComposeArguments, ComposeFiles, TakesCompose, has_compose_name},
+        compose::{ComposeArguments, has_compose_name},
         failure, print_tls_advice, service_for,
     },
 };
-use quorate_compose::Application;
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
 use quorate_host::program::machine;
 use quorate_types::ReplicaId;
@@ -81,24 +80,17 @@ pub(crate) struct Init {
     relay: setup::RelayArgument,
 }
 
-impl TakesCompose for Init {
-    fn take_files(&mut self) -> Result<ComposeFiles, Failure> {
+impl Init {
+    pub(crate) fn run(mut self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         // --member takes all names that follow it.
         self.compose.compose.extend(self.member.extract_if(.., |path| has_compose_name(path)));
-        Ok(self.program.take_files(&mut self.compose))
-    }
+        let (answers, outbox) = self.program.read_files(&self.compose.compose, console)?;
+        self.answers.fill_from(answers);
+        self.outbox.fill_from(outbox);
 
-    fn adopt(&mut self, application: Application) -> Result<(), Failure> {
-        self.program.adopt(application);
-        Ok(())
-    }
-}
-
-impl Init {
-    pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         self.program.warn_of_doubts(console);
         self.answers.warn_of_conflicts(console);
-        let service = service_for(program, self.service)?;
+        let service = service_for(program.services(), self.service)?;
         let engine = setup::engine(&self.engine)?;
         self.relay.check()?;
         let sites = SitePlan { count: self.sites, round_trip_ms: self.wan_rtt, delay_ms: None };
@@ -172,7 +164,7 @@ fn print_created(program: &Program, console: &Console, created: &CreatedCluster)
         console.note(format_args!("  {name} start --config {}", config.display()));
     }
     if !created.exposed.is_empty() {
-        print_tls_advice(program, console);
+        print_tls_advice(&program.name(), console);
     }
 }
 
@@ -235,6 +227,6 @@ fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
         console.note(BACKUP_ADVICE);
     }
     if *exposed {
-        print_tls_advice(program, console);
+        print_tls_advice(&program.name(), console);
     }
 }

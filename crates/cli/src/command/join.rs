@@ -13,7 +13,7 @@ use quorate_config::{ConfigError, joint::late::LateMember};
 use quorate_gateway::Status;
 use quorate_host::program::machine;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
-use quorate_version::Profile;
+use quorate_version::{Profile, Version};
 use serde_json::json;
 use std::{
     path::PathBuf,
@@ -29,7 +29,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
     The policy may be that of any epoch. In a folder that has a quorate.toml, the command only\n\
     updates policy.txt and joining.txt.\n\n\
     A replica fetches the program from the members. A sequencer, or a replica whose peers lack\n\
-    `copy.share_versions`, needs the options of the program's first version instead.")]
+    `copy.share_versions`, needs --first-version, or the first version's options, instead.")]
 #[command(mut_arg("policy", |it| it.help("The policy to trust [default: $QUORATE_POLICY]")))]
 pub(crate) struct Join {
     /// The gateway of a member that stays, in the same group
@@ -56,7 +56,7 @@ struct Answers {
 }
 
 impl Join {
-    pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+    pub(crate) fn run(mut self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let member = self.own.member(&self.dir, console)?;
         let path = member.config_path();
         let is_new = !path.exists();
@@ -82,7 +82,7 @@ impl Join {
                 path.display()
             ));
             if exposed {
-                print_tls_advice(program, console);
+                print_tls_advice(&program.name(), console);
             }
         }
         crate::setup::warn_of_public_development(&member.config_path(), console);
@@ -92,7 +92,7 @@ impl Join {
     /// Returns whether the gateway is exposed.
     fn join_sequencer(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
         self.own.check_timeouts()?;
-        let check = |command: &str| self.check_first_version(member, command, console);
+        let check = |version: &Version| self.check_first_version(member, version, console);
         let join = |chain: &PolicyTree, _answers: &Answers| {
             member.join_sequencer(chain, &check).map_err(|error| failure(&error))
         };
@@ -115,7 +115,7 @@ impl Join {
     fn join_replica(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
         self.relay.check()?;
         let path = member.config_path();
-        let check = |command: &str| self.check_first_version(member, command, console);
+        let check = |version: &Version| self.check_first_version(member, version, console);
         let (config, status) = self.wait_until_listed(console, |chain, answers| {
             let member = self.complete(member, &answers.status)?;
             member.join(chain, answers.accepted.as_ref(), &check).map_err(|error| failure(&error))
@@ -176,11 +176,11 @@ impl Join {
     fn check_first_version(
         &self,
         member: &LateMember,
-        command: &str,
+        version: &Version,
         console: &Console,
     ) -> Result<(), ConfigError> {
         let check = || {
-            let own = first_version::hash(command, member.first_files().as_deref())?;
+            let own = first_version::hash(version, member.first_files().as_deref())?;
             let authorities = self.policy.authorities();
             let endpoint = parse_url(&self.url)?.endpoint;
             let status = block_on(crate::status::fetch(&authorities, &endpoint))??;

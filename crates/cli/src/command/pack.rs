@@ -2,7 +2,7 @@
 
 use crate::{
     Console, Exit, Failure,
-    setup::compose::{ComposeFiles, refusal},
+    setup::compose::{read, refusal},
 };
 use quorate_version::quote_for_shell;
 use serde_json::json;
@@ -27,8 +27,8 @@ pub(crate) struct Pack {
 
 impl Pack {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let Self { files, to, env_file } = self;
-        let Some(application) = ComposeFiles { files, env_file }.read(console)? else {
+        let Self { files, to, mut env_file } = self;
+        let Some(application) = read(&files, &mut env_file, console)? else {
             return Err(Failure::usage("arguments", "name a Compose file"));
         };
         application.check_has_volume().and_then(|()| application.pack(&to)).map_err(refusal)?;

@@ -34,7 +34,7 @@ use quorate_node::{
 };
 use quorate_proof::PolicyChain;
 use quorate_types::{Digest, ReplicaId, StableCertificate};
-use quorate_version::Profile;
+use quorate_version::{Profile, Version};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -148,7 +148,7 @@ impl Recover {
             LateMemberArguments::note_credentials(&config, console);
         }
         if config.is_exposed() && !console.is_json() {
-            print_tls_advice(program, console);
+            print_tls_advice(&program.name(), console);
         }
         crate::setup::warn_of_public_development(&member.config_path(), console);
         Ok(exit)
@@ -270,21 +270,21 @@ impl Recover {
         // A configuration that an earlier run has written stays as it is.
         let line = member.config_file().ok().and_then(|file| file.instance.run);
         let mut rules = plan.rules().clone();
-        Profile { root: rules.root, env_file: rules.env_file, bundle: rules.bundle, .. } =
-            given.rules();
-        for (image, given) in rules.with.iter_mut().zip(&given.further) {
-            image.run.clone_from(&given.rules.run);
+        let named = given.rules_in(rules.edition);
+        Profile { root: rules.root, env_file: rules.env_file, bundle: rules.bundle, .. } = named;
+        for (image, given) in rules.with.iter_mut().zip(named.with) {
+            image.run = given.run;
         }
-        let command = rules.join(line.as_ref().unwrap_or(&given.run));
-        let own = first_version::hash(&command, member.first_files().as_deref())?.version;
+        let version = Version::new(rules, line.as_ref().unwrap_or(&given.version.line));
+        let own = first_version::hash(&version, member.first_files().as_deref())?.version;
         first_version::with_backup(
             own,
-            &command,
+            &version,
             states.store.versions(),
             &states.contents.deployed,
         )
         .enforce(self.own.other_first_version, console)?;
-        if let (Some(files), Ok(backup)) = (&given.files, self.from.canonicalize())
+        if let (Some(files), Ok(backup)) = (&given.version.files, self.from.canonicalize())
             && files.starts_with(backup)
         {
             let warning = "--files is in the backup, so its supplier chooses the program; inspect \
@@ -331,9 +331,7 @@ impl Recover {
             source.state.as_ref(),
         )
         .map_err(|it| backup_failure(&it))?;
-        if source.state.is_none()
-            && config.program().is_some_and(|plan| !plan.names_first_version())
-        {
+        if source.state.is_none() && config.program().is_some_and(|plan| !plan.version.is_named()) {
             // No other member may know the name any more.
             let named =
                 source.states.store.versions().copy_first_to(&backup::versions_in(&config.data()));

@@ -132,13 +132,13 @@ impl Restore {
             &listener(console),
         );
         let states = BackupStates::new(&self.backup, contents, &config.file().service);
-        if let Some(plan) = config.program().filter(|plan| plan.names_first_version())
-            && let Ok(own) = first_version::hash(&plan.command, plan.files.as_deref())
+        if let Some(plan) = config.program().filter(|plan| plan.version.is_named())
+            && let Ok(own) = first_version::hash(&plan.version, plan.version.files.as_deref())
         {
             // Another member's backup may name another interpreter, so this only warns.
             first_version::with_backup(
                 own.version,
-                &plan.command,
+                &plan.version,
                 states.store.versions(),
                 &states.contents.deployed,
             )

@@ -3,14 +3,14 @@
 use super::workers::Workers;
 use crate::{Console, Failure};
 use quorate_client::Endpoint;
-use quorate_config::init::ProgramSpec;
+use quorate_config::init::ProgramSetup;
 use quorate_host::{
     agreed::AgreedValues,
     program::{Program, ProgramError, ProgramPlan, SecretFolders},
 };
 use quorate_sandbox::{NoticeBoard, POSTGRES_SOCKETS, SandboxExceptions};
 use quorate_system::Restart;
-use quorate_version::Profile;
+use quorate_version::{Profile, Version};
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -69,7 +69,7 @@ impl TierInstance {
     /// Plans the instance that uses the gate's database URL `url` and the private folder `home`.
     /// The modules that it loads are written to `modules`.
     pub(crate) fn new(
-        spec: &ProgramSpec,
+        spec: &ProgramSetup,
         url: &str,
         home: PathBuf,
         modules: &Path,
@@ -77,15 +77,15 @@ impl TierInstance {
         blocked: Blocked,
     ) -> Result<Self, Failure> {
         let mut plan = plan(spec, url, home, agreed, blocked)?;
-        let line = quorate_session::program::prepare(modules, &plan.command);
+        let line = quorate_session::program::prepare(modules, plan.version.line());
         let line = line.map_err(|error| Failure::file(modules, &error))?;
         plan.exceptions
             .open
             .push(std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?);
-        let loader_prefix = line.strip_suffix(&*plan.command).unwrap_or_default().to_owned();
-        let command =
-            Profile { edition: spec.edition.unwrap_or(1), ..Profile::default() }.join(&line);
-        let plan = Box::new(ProgramPlan { command: command.into(), ..plan });
+        let loader_prefix = line.strip_suffix(plan.version.line()).unwrap_or_default().to_owned();
+        let rules = Profile { edition: spec.version.edition.unwrap_or(1), ..Profile::default() };
+        let version = Version::new(rules, &line).with_files_of(&plan.version);
+        let plan = Box::new(ProgramPlan { version, ..plan });
         Ok(Self::Single { plan, loader_prefix, is_silent: Arc::default() })
     }
 
@@ -166,7 +166,7 @@ pub(super) async fn restart_on_machine(program: &mut Program) -> Result<Endpoint
 
 /// Plans one process that uses the database URL `url` and the private folder `home`.
 pub(super) fn plan(
-    spec: &ProgramSpec,
+    spec: &ProgramSetup,
     url: &str,
     home: PathBuf,
     agreed: AgreedValues,
@@ -188,13 +188,12 @@ pub(super) fn plan(
         ("PGSSLMODE", "disable"),
         ("DATABASE_URL", url),
     ];
+    // No deployment switches all members at once, so the default must not follow the release.
+    let mut version = Version::new(spec.rules_in(1), &spec.version.line.replace("{database}", url));
+    version.files.clone_from(&spec.version.files);
     Ok(ProgramPlan {
-        command: spec.run.replace("{database}", url).into(),
+        version,
         number,
-        files: spec.files.clone(),
-        root: None,
-        env_file: None,
-        further: Default::default(),
         inherits: None,
         system: None,
         saving: Default::default(),
@@ -252,7 +251,7 @@ mod tests {
             let url = "postgres://r0:secret@127.0.0.1:1/shop";
             // Without the common secret, every start fails before a process exists.
             let agreed = AgreedValues::at_genesis(path.to_owned(), 0);
-            let spec = ProgramSpec::default();
+            let spec = ProgramSetup::default();
             let home = path.join("home");
             let instance =
                 TierInstance::new(&spec, url, home, path, agreed, Blocked::default()).unwrap();
@@ -271,7 +270,7 @@ mod tests {
             Blocked { keys: vec![keys.clone()], other_homes: vec![other.clone()], ports: vec![] };
         let url = "postgres://r0:secret@127.0.0.1:1/shop";
         let agreed = AgreedValues::at_genesis(keys.clone(), 0);
-        let plan = plan(&ProgramSpec::default(), url, "r0".into(), agreed, blocked).unwrap();
+        let plan = plan(&ProgramSetup::default(), url, "r0".into(), agreed, blocked).unwrap();
         assert!(plan.closed.contains(&keys) && plan.closed.contains(&other));
         assert_eq!(plan.secret_folders, SecretFolders { keys: vec![keys], data: vec![] });
     }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::Failure;
 use quorate_client::Endpoint;
-use quorate_config::init::ProgramSpec;
+use quorate_config::init::ProgramSetup;
 use quorate_host::{
     agreed::AgreedValues,
     program::{Program, ProgramError, ProgramPlan, machine},
@@ -47,7 +47,7 @@ fn check_rules(rules: &Profile) -> Result<(), &'static str> {
 impl Workers {
     /// Opens the relays to the gate, and plans the workers in folders below `home`.
     pub(crate) async fn open(
-        spec: &ProgramSpec,
+        spec: &ProgramSetup,
         limits: &SessionLimits,
         relays: &RelayPlan<'_>,
         home: &Path,
@@ -57,8 +57,6 @@ impl Workers {
         machine::check_mechanism(Mechanism::Trace)
             .map_err(|error| Failure::failed(error.code(), error))?;
         check_rules(&spec.rules()).map_err(|reason| Failure::usage("program-options", reason))?;
-        // No deployment switches all members at once, so the default must not follow the release.
-        let spec = &ProgramSpec { edition: spec.edition.or(Some(1)), ..spec.clone() };
         let mut plans = Vec::new();
         for number in 0..limits.workers.unwrap_or(1) {
             let ((url, relay), (name, named)) =
@@ -66,10 +64,7 @@ impl Workers {
             tokio::spawn(relay.naming(named).run());
             let plan =
                 plan(spec, &url, home.join(format!("w{number}")), agreed.clone(), blocked.clone())?;
-            plans.push((
-                ProgramPlan { command: spec.rules().join(&plan.command).into(), ..plan },
-                name,
-            ));
+            plans.push((plan, name));
         }
         let bound =
             TcpListener::bind("127.0.0.1:0").await.and_then(|it| Ok((it.local_addr()?, it)));

@@ -1,8 +1,9 @@
 //! The options that make the instances of a program agree.
 
+use super::compose::fill;
 use crate::{Console, Failure};
 use quorate_compose::read_users;
-use quorate_config::{InstanceTable, init::ProgramSpec};
+use quorate_config::init::ProgramSetup;
 use quorate_host::program::{ProgramError, machine};
 use quorate_version::{BodyRule, BodyRules, Change, Mechanism, Profile, ProfileChange, UserRules};
 use std::{collections::BTreeSet, path::Path};
@@ -58,6 +59,17 @@ pub(crate) struct AgreementArguments {
 }
 
 impl AgreementArguments {
+    pub(crate) fn fill_from(&mut self, keys: Self) {
+        let Self { agree, edition, own_port, mail, users, replace_text, replace_json } = keys;
+        fill(&mut self.agree, agree);
+        fill(&mut self.edition, edition);
+        fill(&mut self.own_port, own_port);
+        fill(&mut self.mail, mail);
+        fill(&mut self.users, users);
+        fill(&mut self.replace_text, replace_text);
+        fill(&mut self.replace_json, replace_json);
+    }
+
     pub(crate) fn has_body_rules(&self) -> bool {
         !self.replace_text.is_empty() || !self.replace_json.is_empty()
     }
@@ -100,7 +112,7 @@ impl AgreementArguments {
         let mail = self.mail.as_deref().unwrap_or_default().to_ascii_lowercase();
         Ok(ProfileChange {
             folder: self.given().iter().any(|(_option, is_given)| *is_given),
-            edition: self.edition.unwrap_or_default(),
+
             mechanisms: Change::of_option(!self.agree.is_empty(), Mechanism::complete(named)),
             replace: Change::of_option(self.has_body_rules(), rules),
             own_ports: Change::of_option(!self.own_port.is_empty(), own_ports),
@@ -135,24 +147,6 @@ impl AgreementArguments {
             (BODY_RULES, self.has_body_rules()),
         ]
     }
-
-    /// Returns each option, and whether it differs from the rules of a cluster's first version.
-    pub(super) fn compare(
-        &self,
-        table: &InstanceTable,
-    ) -> Result<[(&'static str, bool); 6], Failure> {
-        let asked = self.asked()?.named();
-        let asked = asked.clone().with(asked.mechanisms, asked.replace);
-        let stored = Profile::of_names(&table.agree).unwrap_or_default();
-        Ok([
-            ("--agree", !self.agree.is_empty() && asked.mechanisms != stored.mechanisms),
-            ("--edition", self.edition.is_some_and(|asked| asked != stored.edition)),
-            ("--own-port", !self.own_port.is_empty() && asked.own_ports != stored.own_ports),
-            ("--mail", self.mail.is_some() && asked.mail != stored.mail),
-            ("--users", self.users.is_some() && asked.users != stored.users),
-            (BODY_RULES, self.has_body_rules() && asked.replace != table.replace),
-        ])
-    }
 }
 
 /// Whether a value of `--users` is the name of a file.
@@ -162,12 +156,12 @@ pub(super) fn names_users_file(value: &str) -> bool {
 
 /// Leaves out the default mechanisms that this machine lacks, with a note. Named ones must exist.
 pub(crate) fn drop_missing_mechanisms(
-    spec: &mut ProgramSpec,
+    spec: &mut ProgramSetup,
     console: &Console,
 ) -> Result<(), Failure> {
-    let wanted = spec.rules().mechanisms;
-    let is_default = spec.mechanisms.is_none();
-    for mechanism in &wanted {
+    let mut kept = spec.rules().mechanisms;
+    let is_default = spec.version.rules.mechanisms == Change::Keep;
+    for mechanism in &kept.clone() {
         match machine::check_mechanism_for(*mechanism, &spec.rules()) {
             Err(ref error @ ProgramError::Missing { ref reason, .. }) if is_default => {
                 let name = mechanism.name();
@@ -176,7 +170,8 @@ pub(crate) fn drop_missing_mechanisms(
                 let message =
                     format!("running without `{name}`: {reason}. So {loss}. To get it, {remedy}");
                 console.warning(error.code(), &message);
-                spec.mechanisms.get_or_insert_with(|| wanted.clone()).remove(mechanism);
+                kept.remove(mechanism);
+                spec.version.rules.mechanisms = Change::Set(kept.clone());
             }
             checked => checked.map_err(|error| Failure::failed(error.code(), error))?,
         }
@@ -185,10 +180,10 @@ pub(crate) fn drop_missing_mechanisms(
 }
 
 /// Refuses a program whose network this machine cannot make. Without one, it would be exposed.
-pub(crate) fn check_network(spec: &ProgramSpec) -> Result<(), Failure> {
+pub(crate) fn check_network(spec: &ProgramSetup) -> Result<(), Failure> {
     machine::check_own_network(&spec.rules()).map_err(|error| Failure::failed(error.code(), error))
 }
 
-pub(super) fn check_rules(spec: &ProgramSpec) -> Result<(), Failure> {
+pub(super) fn check_rules(spec: &ProgramSetup) -> Result<(), Failure> {
     spec.rules().check().map_err(|reason| Failure::usage("program-options", reason))
 }

@@ -1,11 +1,11 @@
 //! The Compose files that describe a program, and the options that they set.
 //!
-//! A key of `x-quorate` becomes an argument for the command's own parser, so each option of a
-//! program is a key too.
+//! The keys of `x-quorate` go through the parser of the options, so both take the same values. The
+//! command line then wins over them.
 
 use super::{AnswerArguments, OutboxArguments, ProgramArguments, agreement::names_users_file};
 use crate::{Console, Failure};
-use clap::{Arg, ArgMatches, Args as _, parser::ValueSource};
+use clap::{Arg, Args as _, FromArgMatches as _};
 use indicatif::ProgressBar;
 use quorate_compose::{Application, Caller, Error};
 use std::{
@@ -29,34 +29,57 @@ pub(crate) struct ComposeArguments {
     pub(crate) compose: Vec<PathBuf>,
 }
 
-/// A command that takes Compose files.
-pub(crate) trait TakesCompose {
-    /// Removes the files from its arguments, and the `--env-file` that goes with them.
-    fn take_files(&mut self) -> Result<ComposeFiles, Failure>;
-
-    /// Gives it what they describe.
-    fn adopt(&mut self, application: Application) -> Result<(), Failure>;
+/// The options that can be keys at the top of `x-quorate`.
+#[derive(clap::Args)]
+pub(crate) struct Keys {
+    #[command(flatten)]
+    pub(crate) program: ProgramArguments,
+    #[command(flatten)]
+    pub(crate) answers: AnswerArguments,
+    #[command(flatten)]
+    pub(crate) outbox: OutboxArguments,
 }
 
-/// What a command line names.
-#[derive(Default)]
-pub(crate) struct ComposeFiles {
-    pub(crate) files: Vec<PathBuf>,
-    pub(crate) env_file: Option<PathBuf>,
+impl Keys {
+    pub(crate) fn of(application: Option<&Application>) -> Result<Self, Failure> {
+        let options = application.iter().flat_map(|application| &application.options);
+        let keys = Self::parse(options.map(|(name, values)| (&**name, &**values)));
+        keys.map_err(|cause| Failure::usage("compose", format!("in x-quorate, {cause}")))
+    }
+
+    fn parse<'a>(keys: impl IntoIterator<Item = (&'a str, &'a [String])>) -> Result<Self, String> {
+        let (parser, mut words) = (parser(), vec!["a service".to_owned()]);
+        for (name, values) in keys {
+            let keys = || parser.get_arguments().filter(is_key);
+            let Some(option) = keys().find(|option| option.get_long() == Some(name)) else {
+                let names = Vec::from_iter(keys().filter_map(Arg::get_long)).join(", ");
+                return Err(format!("the keys at the top are serve, {names}"));
+            };
+            words.extend(words_of(option, values)?);
+        }
+        let parsed = parser.try_get_matches_from(words).and_then(|it| Self::from_arg_matches(&it));
+        parsed.map_err(|error| cause_of(&error))
+    }
 }
 
-impl ComposeFiles {
-    /// Takes `env_file`, if there are files.
-    pub(crate) fn new(files: Vec<PathBuf>, env_file: &mut Option<PathBuf>) -> Self {
-        Self { env_file: env_file.take_if(|_path| !files.is_empty()), files }
+/// Gives an option the value of its key, unless the command line has it.
+pub(crate) fn fill<T: Default + PartialEq>(option: &mut T, key: T) {
+    if *option == T::default() {
+        *option = key;
     }
+}
 
-    /// Returns `None` without files.
-    pub(crate) fn read(&self, console: &Console) -> Result<Option<Application>, Failure> {
-        let Some((first, later)) = self.files.split_first() else { return Ok(None) };
-        let read = Application::read(first, later, self.env_file.as_deref(), &Terminal(console));
-        read.map(Some).map_err(refusal)
-    }
+/// Reads Compose files, or one packed file. With any, it takes `env_file` in place of their `.env`.
+pub(crate) fn read(
+    files: &[PathBuf],
+    env_file: &mut Option<PathBuf>,
+    console: &Console,
+) -> Result<Option<Application>, Failure> {
+    let Some((first, later)) = files.split_first() else { return Ok(None) };
+    console.set_detail(Some("reading the Compose files and their images".to_owned()));
+    let read = Application::read(first, later, env_file.take().as_deref(), &Terminal(console));
+    console.set_detail(None);
+    read.map(Some).map_err(refusal)
 }
 
 pub(crate) fn refusal(error: Error) -> Failure {
@@ -102,8 +125,7 @@ impl Caller for Terminal<'_> {
 /// Returns a parser for all options of a program.
 fn parser() -> clap::Command {
     let command = clap::Command::new("x-quorate").no_binary_name(true).disable_help_flag(true);
-    let command = ProgramArguments::augment_args(command.arg(Arg::new("service").hide(true)));
-    OutboxArguments::augment_args(AnswerArguments::augment_args(command))
+    Keys::augment_args(command.arg(Arg::new("service").hide(true)))
 }
 
 fn is_key(option: &&Arg) -> bool {
@@ -112,12 +134,6 @@ fn is_key(option: &&Arg) -> bool {
 }
 
 fn check_option(name: &str, values: &[String]) -> Result<(), String> {
-    let parser = parser();
-    let keys = || parser.get_arguments().filter(is_key);
-    let Some(option) = keys().find(|option| option.get_long() == Some(name)) else {
-        let names = Vec::from_iter(keys().filter_map(Arg::get_long)).join(", ");
-        return Err(format!("the keys at the top are serve, {names}"));
-    };
     let names_file = |kind: &String| kind.contains('=');
     if name == "destination" && values.iter().skip(2).step_by(3).any(names_file) {
         return Err("`policy=` names a file of this machine, so pass it as --destination".into());
@@ -125,13 +141,11 @@ fn check_option(name: &str, values: &[String]) -> Result<(), String> {
     if name == "users" && values.iter().any(|value| names_users_file(value)) {
         return Err("expected the organisations themselves, or `none`".into());
     }
-    let words = ["a service".to_owned()].into_iter().chain(words_of(option, values)?);
-    let parsed = parser.clone().try_get_matches_from(words);
-    parsed.map(drop).map_err(|error| cause_of(&error))
+    Keys::parse([(name, values)]).map(drop)
 }
 
 /// Returns the parser's complaint as one line, without its usage.
-pub(crate) fn cause_of(error: &clap::Error) -> String {
+fn cause_of(error: &clap::Error) -> String {
     let text = error.to_string();
     let cause = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
     Vec::from_iter(cause.split_whitespace()).join(" ").replace(char::is_control, "?")
@@ -156,30 +170,6 @@ fn words_of(option: &Arg, values: &[String]) -> Result<Vec<String>, String> {
             .collect()),
         count => Err(format!("expected lists of {count} values")),
     }
-}
-
-/// Returns the arguments for an application's options that a command takes, unless its command line
-/// has them. Also returns the names of those that it does not take.
-pub(crate) fn further_arguments<'a>(
-    application: &'a Application,
-    mut command: &clap::Command,
-    mut given: &ArgMatches,
-) -> (Vec<String>, Vec<&'a str>) {
-    while let Some((name, inner)) = given.subcommand() {
-        command = command.find_subcommand(name).unwrap_or(command);
-        given = inner;
-    }
-    let mut words = Vec::new();
-    let mut unknown = Vec::new();
-    for (name, values) in &application.options {
-        match command.get_arguments().find(|option| option.get_long() == Some(name)) {
-            Some(it)
-                if given.value_source(it.get_id().as_str()) == Some(ValueSource::CommandLine) => {}
-            Some(option) => words.extend(words_of(option, values).unwrap_or_default()),
-            None => unknown.push(name.as_str()),
-        }
-    }
-    (words, unknown)
 }
 
 #[cfg(test)]

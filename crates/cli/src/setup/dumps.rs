@@ -1,10 +1,10 @@
 //! The options that say how and when a program's databases are dumped.
 
-use super::refusal;
+use super::{compose::fill, refusal};
 use crate::Failure;
-use quorate_compose::Application;
-use quorate_version::{DumpRules, DumpScript, FilesError, Profile, ProfileChange};
-use std::{collections::BTreeMap, path::Path, sync::OnceLock};
+use quorate_image::VersionChange;
+use quorate_version::{DumpRules, DumpScript, FilesError, ProfileChange};
+use std::{collections::BTreeMap, path::Path};
 
 /// A script for each named image, or `None` for `none`.
 type AskedScripts = BTreeMap<String, Option<DumpScript>>;
@@ -20,12 +20,6 @@ pub(crate) struct DumpArguments {
     #[arg(long, value_name = "ENTRIES", requires = "program")]
     #[arg(value_parser = clap::value_parser!(u64).range(10..=1 << 40))]
     dump_entries: Option<u64>,
-    /// A script may come through a pipe, so it is read once.
-    #[arg(skip)]
-    scripts: OnceLock<Result<AskedScripts, FilesError>>,
-    /// Those that Compose files name, and the service that is the program.
-    #[arg(skip)]
-    of_services: Option<(AskedScripts, String)>,
 }
 
 /// Splits `NAME=VALUE`. A value without a name, or a path with `=`, belongs to the program itself.
@@ -49,48 +43,27 @@ fn read_scripts(values: &[String]) -> Result<AskedScripts, FilesError> {
 }
 
 impl DumpArguments {
-    pub(crate) fn adopt(&mut self, application: &Application) {
-        self.of_services = Some((application.dumps.clone(), application.program.clone()));
+    pub(crate) fn fill_from(&mut self, keys: Self) {
+        fill(&mut self.dump_entries, keys.dump_entries);
     }
 
     pub(super) fn is_given(&self) -> bool {
-        let has_keys = self.of_services.as_ref().is_some_and(|(all, _program)| !all.is_empty());
-        has_keys || !self.dump.is_empty() || self.dump_entries.is_some()
+        !self.dump.is_empty() || self.dump_entries.is_some()
     }
 
     pub(super) fn entries(&self) -> Option<u64> {
         self.dump_entries
     }
 
-    fn asked_scripts(&self) -> Result<AskedScripts, Failure> {
-        let given =
-            self.scripts.get_or_init(|| read_scripts(&self.dump)).clone().map_err(refusal)?;
-        let Some((of_services, program)) = self.of_services.clone() else { return Ok(given) };
-        let own_name =
-            |name: String| if name == program { DumpRules::OWN.to_owned() } else { name };
-        Ok(of_services.into_iter().chain(given).map(|(name, it)| (own_name(name), it)).collect())
-    }
-
-    /// Returns the scripts, by the names of their images.
-    pub(crate) fn scripts(&self) -> Result<BTreeMap<String, DumpScript>, Failure> {
-        let asked = self.asked_scripts()?.into_iter();
-        Ok(asked.filter_map(|(name, script)| Some((name, script?))).collect())
-    }
-
-    /// Returns the rules that a deployment asks for.
-    pub(crate) fn asked(&self) -> Result<Option<DumpRules>, Failure> {
-        let name_of = |script: Option<DumpScript>| {
-            script.map_or(ProfileChange::NONE.to_owned(), |script| script.asked_name())
-        };
-        let scripts = self.asked_scripts()?.into_iter();
-        let scripts = scripts.map(|(name, script)| (name, name_of(script))).collect();
-        Ok(self.is_given().then_some(DumpRules { scripts, entries: self.dump_entries }))
-    }
-
-    /// Whether the options differ from the rules of a cluster's first version.
-    pub(super) fn differ_from(&self, first: &Profile) -> Result<bool, Failure> {
-        let asked = self.asked()?.map(|asked| asked.in_edition(first.edition));
-        Ok(DumpRules::inherit(asked, first.dump.clone()) != first.dump)
+    /// Reads the scripts, which replace those of a Compose file.
+    pub(super) fn add_to(&self, version: &mut VersionChange) -> Result<(), Failure> {
+        for (name, script) in read_scripts(&self.dump).map_err(refusal)? {
+            version.set_script(&name, script);
+        }
+        if self.dump_entries.is_some() {
+            version.rules.dump.get_or_insert_default().entries = self.dump_entries;
+        }
+        Ok(())
     }
 }
 

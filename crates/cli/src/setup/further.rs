@@ -1,10 +1,8 @@
 //! The options that name the images beside a program's own.
 
 use super::dumps::split_name;
-use quorate_compose::Application;
-use quorate_config::init::FurtherSpec;
 use quorate_image::Image;
-use quorate_version::{FilesError, FurtherImage, ImageRules, ProfileChange, Service};
+use quorate_version::{FilesError, FurtherImage, ImageRules, ProfileChange};
 use std::{collections::BTreeMap, num::NonZeroU16, path::Path};
 
 /// What `--with`, `--with-run`, `--volume NAME=` and `--service-port NAME=` ask for.
@@ -35,22 +33,6 @@ pub(super) fn parse_port(text: &str) -> Result<u16, FilesError> {
 }
 
 impl AskedImages {
-    /// Returns the images of all services but the program.
-    pub(super) fn of(application: &Application) -> Self {
-        let mut images = application.images.clone();
-        images.remove(&application.program);
-        let rules_of = |service: &Service| {
-            Some(FurtherImage {
-                name: service.name.clone(),
-                id: images.get(&service.name)?.archive.id.hash().to_string(),
-                ports: application.named_ports.get(&service.name).cloned(),
-                ..FurtherImage::default()
-            })
-        };
-        let rules = application.bundle.contents().services.iter().filter_map(rules_of).collect();
-        Self { rules, images }
-    }
-
     pub(super) fn read(
         with: &[String],
         runs: &[String],
@@ -101,15 +83,6 @@ impl AskedImages {
         }
         Ok(self)
     }
-
-    /// Returns the images of a first version.
-    pub(super) fn specs(&self) -> Result<Vec<FurtherSpec>, FilesError> {
-        let all = FurtherImage::inherit(&self.rules, &[]).map_err(FilesError::Options)?;
-        let spec_of = |rules: FurtherImage| {
-            Some(FurtherSpec { image: self.images.get(&rules.name)?.clone(), rules })
-        };
-        Ok(all.into_iter().filter_map(spec_of).collect())
-    }
 }
 
 #[cfg(test)]
@@ -143,7 +116,9 @@ mod tests {
         ] {
             let [with, runs, volumes] = [with, run, volume]
                 .map(|values| Vec::from_iter(values.split_whitespace().map(str::to_owned)));
-            let specs = AskedImages::read(&with, &runs, &volumes).and_then(|asked| asked.specs());
+            let specs = AskedImages::read(&with, &runs, &volumes).and_then(|asked| {
+                FurtherImage::inherit(&asked.rules, &[]).map_err(FilesError::Options)
+            });
             let error = specs.unwrap_err().to_string();
             assert!(error.contains(refusal), "{error}");
         }

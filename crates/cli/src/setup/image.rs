@@ -1,19 +1,13 @@
 //! The options that name a container image, and what a version adds to it.
 
 use super::{
-    compose,
     dumps::split_name,
     further::{self, AskedImages},
 };
 use crate::{Console, Failure};
-use quorate_compose::Application;
-use quorate_config::init::ImageSpec;
-use quorate_image::Image;
-use quorate_version::{Bundle, FilesError, FurtherImage, ImageRules};
-use std::{
-    path::{Path, PathBuf},
-    sync::OnceLock,
-};
+use quorate_image::{Image, VersionChange};
+use quorate_version::{FilesError, FurtherImage, ImageRules, ProfileChange};
+use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 pub(crate) struct ImageArguments {
@@ -43,50 +37,25 @@ pub(crate) struct ImageArguments {
     /// [default: that one; `deploy` keeps a named one]
     #[arg(long, value_name = "USER[:GROUP]", requires = "image")]
     user: Option<String>,
-    /// Reading an image takes seconds, so it is done once.
-    #[arg(skip)]
-    read: OnceLock<Result<Image, FilesError>>,
-    #[arg(skip)]
-    further: OnceLock<Result<AskedImages, FilesError>>,
-    /// What replaces all of these options.
-    #[arg(skip)]
-    application: Option<Application>,
 }
 
 pub(crate) fn refusal(error: FilesError) -> Failure {
     Failure::usage(error.code(), error)
 }
 
-fn options_refusal(reason: String) -> Failure {
+pub(super) fn options_refusal(reason: String) -> Failure {
     refusal(FilesError::Options(reason))
 }
 
 impl ImageArguments {
     pub(crate) fn is_given(&self) -> bool {
-        self.image.is_some() || self.application.is_some()
+        self.image.is_some()
     }
 
     /// Whether an option that needs `--image` is given.
     pub(crate) fn has_options(&self) -> bool {
         let lists = [&self.with, &self.with_run, &self.volume, &self.service_port];
         self.user.is_some() || lists.iter().any(|values| !values.is_empty())
-    }
-
-    pub(crate) fn adopt(&mut self, application: Application) {
-        self.further = Ok(AskedImages::of(&application)).into();
-        self.application = Some(application);
-    }
-
-    pub(crate) fn application(&self) -> Option<&Application> {
-        self.application.as_ref()
-    }
-
-    /// Returns the line of a version with this image. `run` replaces its `Cmd`.
-    pub(crate) fn line(&self, image: &Image, run: Option<&str>) -> Result<String, Failure> {
-        match &self.application {
-            Some(application) => Ok(Bundle::line_of(&application.program)),
-            None => image.line(run).map_err(refusal),
-        }
     }
 
     /// Splits `--image` into a name and a path. A file's own name may have a `=`.
@@ -117,16 +86,6 @@ impl ImageArguments {
         (own, further)
     }
 
-    /// Returns the further images that a deployment asks for.
-    pub(crate) fn further(&self) -> Result<&AskedImages, Failure> {
-        let read = || {
-            let (_own, volumes) = self.divide(&self.volume);
-            let (_own, ports) = self.divide(&self.service_port);
-            AskedImages::read(&self.with, &self.with_run, &volumes)?.with_ports(&ports)
-        };
-        self.further.get_or_init(read).as_ref().map_err(|error| refusal(error.clone()))
-    }
-
     fn own_volumes(&self) -> Vec<String> {
         self.divide(&self.volume).0
     }
@@ -139,57 +98,38 @@ impl ImageArguments {
         }
     }
 
-    /// Returns the image, with the rules that a deployment asks for.
-    pub(crate) fn asked(&self) -> Result<Option<(&Image, ImageRules)>, Failure> {
-        if let Some(Application { images, program, port, .. }) = &self.application {
-            let name = Some(program.clone());
-            let rules = ImageRules { port: Some(*port), name, ..ImageRules::default() };
-            return Ok(Some((&images[program], rules)));
-        }
-        let Some((name, path)) = self.name_and_path() else { return Ok(None) };
+    /// Reads the images. `run` replaces the `Cmd` of the program's.
+    pub(super) fn read(&self, run: Option<&str>) -> Result<VersionChange, Failure> {
+        let Some((name, path)) = self.name_and_path() else { return Ok(VersionChange::default()) };
         name.iter().try_for_each(|name| FurtherImage::check_name(name)).map_err(options_refusal)?;
         let port = self.own_port()?;
-        let image = self.read.get_or_init(|| Image::read(path)).as_ref();
-        let image = image.map_err(|error| refusal(error.clone()))?;
-        let rules = image.asked_rules(port, &self.own_volumes()).map_err(options_refusal)?;
-        Ok(Some((image, ImageRules { user: self.user.clone(), name, ..rules })))
+        let image = Image::read(path).map_err(refusal)?;
+        let own = image.asked_rules(port, &self.own_volumes()).map_err(options_refusal)?;
+        let own = ImageRules { user: self.user.clone(), name, ..own };
+        let line = image.line(run).map_err(refusal)?;
+        let further = AskedImages::read(&self.with, &self.with_run, &self.divide(&self.volume).1)
+            .and_then(|further| further.with_ports(&self.divide(&self.service_port).1))
+            .map_err(refusal)?;
+        Ok(VersionChange {
+            rules: ProfileChange { image: Some(own), with: further.rules, ..Default::default() },
+            line,
+            cmd: run.map(str::to_owned),
+            root: Some(image.archive.clone()),
+            image: Some(image),
+            further: further.images,
+            ..VersionChange::default()
+        })
     }
 
-    /// Warns of volumes that may not mean what they seem to. A refusal is left to the command.
-    pub(crate) fn warn_of_doubts(&self, console: &Console) {
-        let (Ok(Some((image, _rules))), None) = (self.asked(), &self.application) else { return };
-        image
-            .doubts(&self.own_volumes())
-            .iter()
-            .for_each(|doubt| console.warning("program-options", doubt));
-    }
-
-    /// Returns the image of a first version, which may have no volume.
-    pub(super) fn spec(&self, run: Option<&str>) -> Result<Option<ImageSpec>, Failure> {
-        let Some((image, asked)) = self.asked()? else { return Ok(None) };
-        let rules = asked.inheriting(Some(&ImageRules::default())).map_err(options_refusal)?;
-        Ok(Some(ImageSpec { image: image.clone(), rules, run: run.map(str::to_owned) }))
-    }
-
-    /// Refuses an image without a volume, unless the options say that it needs none.
-    pub(super) fn check_has_volume(&self) -> Result<(), Failure> {
-        if let Some(application) = &self.application {
-            return application.check_has_volume().map_err(compose::refusal);
+    /// Warns of volumes and variables that may not mean what they seem to.
+    pub(crate) fn warn_of_doubts(&self, version: &VersionChange, console: &Console) {
+        for image in version.image.iter().filter(|_| self.is_given()) {
+            for doubt in image.doubts(&self.own_volumes()) {
+                console.warning("program-options", &doubt);
+            }
         }
-        let Some((_, asked)) = self.asked()? else { return Ok(()) };
-        // An application may keep everything in its database.
-        let last = self.further()?.images.values().next().map(|_image| ImageRules::default());
-        asked.inheriting(last.as_ref()).map(drop).map_err(options_refusal)
-    }
-
-    /// Returns the options besides `--image`, and whether each differs from a first version's.
-    pub(super) fn compare(&self, first: &ImageRules) -> Result<[(&'static str, bool); 4], Failure> {
-        let asked = self.spec(None)?.map(|spec| spec.rules).unwrap_or_default();
-        Ok([
-            ("--volume", !self.own_volumes().is_empty() && asked.volumes != first.volumes),
-            ("--user", self.user.is_some() && asked.user != first.user),
-            ("--service-port", asked.port.is_some() && asked.port != first.port),
-            ("--image NAME=", asked.name.is_some() && asked.name != first.name),
-        ])
+        for doubt in version.env_file.iter().flat_map(|file| file.doubts(version.image.is_none())) {
+            console.warning("program-env-file", &doubt);
+        }
     }
 }

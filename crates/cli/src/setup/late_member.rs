@@ -1,8 +1,8 @@
 //! The options with which a new member of an existing chain describes its own machine.
 
-use super::{ProgramArguments, warn_of_ignored};
+use super::{ProgramArguments, compose::OF_SERVICES, warn_of_ignored};
 use crate::{Console, Failure};
-use quorate_config::{ConfigFile, ShareVersions, init::ProgramSpec, joint::late::LateMember};
+use quorate_config::{ConfigFile, ShareVersions, init::ProgramSetup, joint::late::LateMember};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
@@ -13,6 +13,11 @@ pub(crate) struct LateMemberArguments {
     /// The identity key of your trusted counter, if the members have such keys
     #[arg(long, value_name = "FILE")]
     counter_identity: Option<PathBuf>,
+    /// The file of `quorate pack` with which the cluster was created, in place of the program's
+    /// options
+    #[arg(long, value_name = "FILE", group = "program", conflicts_with_all = OF_SERVICES)]
+    #[arg(conflicts_with = "service")]
+    first_version: Option<PathBuf>,
     /// Go on although the options are not those of the cluster's first version. A replay may then
     /// store other data
     #[arg(long)]
@@ -48,7 +53,9 @@ impl LateMemberArguments {
         }
     }
 
-    pub(crate) fn member(&self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {
+    pub(crate) fn member(&mut self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {
+        // The chain decides what the other keys have set.
+        self.program.read_files(self.first_version.as_slice(), console)?;
         self.program.warn_of_doubts(console);
         Ok(LateMember {
             dir: dir.to_owned(),
@@ -61,14 +68,14 @@ impl LateMemberArguments {
     }
 
     /// Returns what a member has of its program if it fetches every version.
-    pub(crate) fn unnamed_program(&self) -> Option<ProgramSpec> {
+    pub(crate) fn unnamed_program(&self) -> Option<ProgramSetup> {
         if self.names_program() || self.has_own_instance() {
             return None;
         }
-        Some(ProgramSpec {
+        Some(ProgramSetup {
             start_timeout_ms: self.program.start_time.map(|seconds| seconds * 1_000),
             call_timeout_ms: self.program.call_timeout,
-            ..ProgramSpec::default()
+            ..ProgramSetup::default()
         })
     }
 

@@ -1,8 +1,9 @@
 //! `--outbox` and `--destination`.
 
+use super::compose::fill;
 use crate::Failure;
 use quorate_config::{
-    Config, DestinationKind, DestinationTable, DestinationTables, init::ProgramSpec,
+    Config, DestinationKind, DestinationTable, DestinationTables, init::ProgramSetup,
 };
 use quorate_proof::call::DestinationUrl;
 
@@ -26,6 +27,11 @@ pub(crate) struct DestinationArguments {
 }
 
 impl OutboxArguments {
+    pub(crate) fn fill_from(&mut self, Self { outbox, destinations }: Self) {
+        fill(&mut self.outbox, outbox);
+        fill(&mut self.destinations.destination, destinations.destination);
+    }
+
     pub(crate) fn tables(&self) -> Result<Option<DestinationTables>, Failure> {
         if !self.outbox && !self.destinations.destination.is_empty() {
             return Err(Failure::usage("arguments", "--destination needs --outbox"));
@@ -33,8 +39,8 @@ impl OutboxArguments {
         self.outbox.then(|| self.destinations.tables()).transpose()
     }
 
-    pub(crate) fn apply_to(&self, program: Option<ProgramSpec>) -> Option<ProgramSpec> {
-        program.map(|it| ProgramSpec { has_outbox: self.outbox, ..it })
+    pub(crate) fn apply_to(&self, program: Option<ProgramSetup>) -> Option<ProgramSetup> {
+        program.map(|it| ProgramSetup { has_outbox: self.outbox, ..it })
     }
 
     /// Whether they name neither a cluster's first destinations nor its current ones.

@@ -1,11 +1,11 @@
 //! The options `--root` and `--env-file`.
 
 use super::refusal;
-use crate::{Console, Failure};
-use quorate_config::init::{ImageSpec, ProgramSpec};
+use crate::Failure;
+use quorate_config::init::ProgramSetup;
 use quorate_host::program::versions::check_files_of_image;
-use quorate_image::{Image, RootArchive, check_ports};
-use quorate_version::{EnvFile, FilesError, ImageRules, ProfileChange};
+use quorate_image::{RootArchive, check_ports};
+use quorate_version::{EnvFile, ProfileChange};
 use std::path::Path;
 
 /// Whether a value is anything but `none`.
@@ -25,39 +25,29 @@ pub(crate) fn read_env_file(path: Option<&Path>) -> Result<Option<EnvFile>, Fail
     path.map(EnvFile::read).transpose().map_err(refusal)
 }
 
-/// Warns of variables that the program may not get as they were meant.
-pub(crate) fn warn_of_variables(file: Option<&EnvFile>, has_image: bool, console: &Console) {
-    for doubt in file.into_iter().flat_map(|file| file.doubts(!has_image)) {
-        console.warning("program-env-file", &doubt);
-    }
-}
-
 /// Refuses a root or an image in which a new program could not start.
-pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
-    match (&spec.image, &spec.root) {
-        // Reading an application has checked its images.
-        _ if spec.bundle.is_some() => Ok(()),
-        (Some(ImageSpec { image, rules, .. }), _) => {
-            let check_files = |files| check_files_of_image(files, !spec.further.is_empty());
-            spec.files.as_deref().map_or(Ok(()), check_files).map_err(refusal)?;
-            check_images(image, rules, spec).map_err(refusal)
-        }
-        (None, Some(root)) => root.check_processor().map_err(refusal),
-        (None, None) => Ok(()),
-    }
-}
-
-fn check_images(own: &Image, rules: &ImageRules, program: &ProgramSpec) -> Result<(), FilesError> {
-    own.check(rules)?;
-    let further = &program.further;
-    further
-        .iter()
-        .try_for_each(|spec| spec.image.check_as_further(&spec.rules, &program.rules()))?;
-    if program.rules().has_own_network() {
+pub(crate) fn check_root(program: &ProgramSetup) -> Result<(), Failure> {
+    let (version, rules) = (&program.version, program.rules());
+    let Some((own, own_rules)) = version.image.as_ref().zip(rules.image.as_ref()) else {
+        return version.root.iter().try_for_each(RootArchive::check_processor).map_err(refusal);
+    };
+    // Reading an application has checked its images.
+    if version.bundle.is_some() {
         return Ok(());
     }
-    let exposed = further.iter().map(|spec| (&*spec.rules.name, spec.image.config.exposed_ports()));
-    check_ports(own.port(rules)?, exposed)
+    let check = || {
+        version.files.iter().try_for_each(|it| check_files_of_image(it, !rules.with.is_empty()))?;
+        own.check(own_rules)?;
+        let further =
+            || rules.with.iter().filter_map(|it| Some((it, version.further.get(&it.name)?)));
+        further().try_for_each(|(it, image)| image.check_as_further(it, &rules))?;
+        if rules.has_own_network() {
+            return Ok(());
+        }
+        let exposed = further().map(|(it, image)| (&*it.name, image.config.exposed_ports()));
+        check_ports(own.port(own_rules)?, exposed)
+    };
+    check().map_err(refusal)
 }
 
 /// Refuses an archive among the program's files, because each start would copy it.

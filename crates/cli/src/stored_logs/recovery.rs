@@ -50,7 +50,7 @@ fn a_recovery_needs_only_a_backup_and_a_members_folder_without_its_data() {
     }
     let command = |folder| {
         let config = crate::files::load_config(&home.path(folder).join("quorate.toml")).unwrap();
-        config.program().unwrap().command.clone()
+        config.program().unwrap().version.text().to_owned()
     };
     assert_eq!(command("a"), command("cluster/r0"));
 }

@@ -4,7 +4,7 @@ mod accepting;
 mod backups;
 mod checkpoints;
 mod commands;
-mod compose;
+pub(crate) mod compose;
 mod dumps;
 mod exits;
 mod fetching;

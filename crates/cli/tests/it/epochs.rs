@@ -5,6 +5,7 @@ mod defaults;
 mod leaks;
 mod modes;
 mod outbox;
+mod packed;
 mod recovery;
 mod ring;
 mod secrets;

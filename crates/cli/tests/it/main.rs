@@ -18,6 +18,8 @@ mod dev;
 mod doctor;
 mod epochs;
 mod faults;
+#[cfg(target_arch = "x86_64")]
+mod first_versions;
 mod groups;
 mod health;
 mod instances;

@@ -7,12 +7,12 @@ use quorate_gateway::SandboxStatus;
 use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
-    program::{FurtherInputs, ProgramPlan, Saving, SecretFolders},
+    program::{ProgramPlan, Saving, SecretFolders},
 };
 use quorate_proof::RequestRules;
 use quorate_sandbox::{Allowance, SandboxExceptions};
 use quorate_types::Digest;
-use quorate_version::{FurtherImage, Profile, Readiness};
+use quorate_version::{FurtherImage, Inputs, Profile, Readiness, Version};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -229,11 +229,23 @@ impl InstanceTable {
             && self.with.is_empty()
     }
 
-    fn further_inputs(&self, folder: &Path) -> FurtherInputs {
-        let images = self.with.iter().map(|(name, path)| (name.clone(), folder.join(path)));
-        let scripts = self.dump_scripts.iter().map(|path| folder.join(path));
-        let bundle = self.bundle.as_ref().map(|path| folder.join(path));
-        FurtherInputs { images: images.collect(), scripts: scripts.collect(), bundle }
+    /// Returns the first version, for a configuration in this folder.
+    pub fn first_version(&self, folder: &Path) -> Result<Version, ConfigError> {
+        let rules = first_rules(self)?;
+        let line = self.run.as_deref().unwrap_or_default();
+        let text = rules.clone().with(rules.mechanisms, self.replace.clone()).join(line);
+        let mut version =
+            Version::parse(text).map_err(|_| invalid("copy.run", line, "its rules are unknown"))?;
+        let place = |path: &PathBuf| folder.join(path);
+        version.files = self.files.as_ref().map(place);
+        version.inputs = Inputs {
+            root: self.root.as_ref().map(place),
+            images: self.with.iter().map(|(name, path)| (name.clone(), place(path))).collect(),
+            env_file: self.env_file.as_ref().map(place),
+            bundle: self.bundle.as_ref().map(place),
+            scripts: self.dump_scripts.iter().map(place).collect(),
+        };
+        Ok(version)
     }
 
     /// Returns the first version's further images.
@@ -385,7 +397,8 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
                       \"both\"`, and without any file of the first version, may omit it";
         return Err(invalid("copy.run", command, reason));
     }
-    let rules = first_rules(table)?;
+    let version = table.first_version(folder)?;
+    let rules = version.profile();
     check_routes(file)?;
     if !file.layer2.is_empty() {
         rules.check_layer2().map_err(|reason| invalid("copy.agree", "..", reason))?;
@@ -395,8 +408,6 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     if file.groups.is_some() {
         rules.check_group().map_err(|reason| invalid("copy.agree", "..", reason))?;
     }
-    let mechanisms = rules.mechanisms.clone();
-    let command = rules.with(mechanisms, table.replace.clone()).join(&command);
     let has_restore_settings = table.restore != RestoreMode::Fence
         || !table.reset_command.is_empty()
         || [&table.reset_url, &table.save_url, &table.load_url].iter().any(|url| url.is_some());
@@ -422,12 +433,8 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let secret_folders = secret_folders(keys, data.clone(), &siblings);
     closed.extend(siblings);
     Ok(ProgramPlan {
-        command: command.into(),
+        version,
         number: file.number().saturating_add(file.groups.as_ref().map_or(0, |it| it.offset)),
-        files: table.files.as_ref().map(|files| folder.join(files)),
-        root: table.root.as_ref().map(|root| folder.join(root)),
-        env_file: table.env_file.as_ref().map(|file| folder.join(file)),
-        further: table.further_inputs(folder),
         inherits: None,
         system: None,
         home: data.join("program"),

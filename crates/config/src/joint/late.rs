@@ -16,7 +16,7 @@ use crate::{
         epochs::read_chain, folder_of, is_external, participation::ProposalFile, read_text,
     },
     init::{
-        ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging, config_file,
+        ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSetup, begin_staging, config_file,
         config_text_with, copy_inputs, copy_program, write_new,
     },
     joint_error::JointSetupError,
@@ -28,15 +28,16 @@ use quorate_gateway::HIDDEN_VARIABLES;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
 use quorate_types::Digest;
-use quorate_version::{DumpScript, Profile, RootId};
+use quorate_version::{Change, DumpScript, Profile, RootId, Version};
 use std::{collections::BTreeMap, path::PathBuf};
 use toml::{Table, Value};
 
-const LACKS_PROGRAM: &str = "the cluster runs a program: pass its first version with --image, or \
-    with --files and --run. A replica can `join` without it at a member with `copy.share_versions`";
+const LACKS_PROGRAM: &str = "the cluster runs a program: pass its first version with \
+    --first-version, with --image, or with --files and --run. A replica can `join` without it at a \
+    member with `copy.share_versions`";
 
-/// Decides whether a member may begin with this command line and [`LateMember::first_files`].
-pub type ProgramCheck<'a> = &'a dyn Fn(&str) -> Result<(), ConfigError>;
+/// Decides whether a member may begin with this version and [`LateMember::first_files`].
+pub type ProgramCheck<'a> = &'a dyn Fn(&Version) -> Result<(), ConfigError>;
 
 /// What a new member's operator supplies. All else comes from the chain.
 #[derive(Clone, Debug)]
@@ -44,7 +45,7 @@ pub struct LateMember {
     /// The folder that `member new` has made.
     pub dir: PathBuf,
     /// The first version of the service's program.
-    pub program: Option<ProgramSpec>,
+    pub program: Option<ProgramSetup>,
     /// What its replica does with decided versions.
     pub share_versions: Option<ShareVersions>,
     /// The URL of an instance that the operator runs.
@@ -65,7 +66,8 @@ impl LateMember {
     /// The files of the member's first version. Those that its folder has already take precedence.
     #[must_use]
     pub fn first_files(&self) -> Option<PathBuf> {
-        let (given, own) = (self.program.as_ref()?.files.clone()?, self.dir.join(PROGRAM_DIR));
+        let (given, own) =
+            (self.program.as_ref()?.version.files.clone()?, self.dir.join(PROGRAM_DIR));
         Some(own.canonicalize().unwrap_or(given))
     }
 
@@ -76,7 +78,7 @@ impl LateMember {
 
     /// Writes the member's files, if the newest epoch of a verified chain lists its keys, or if a
     /// proposal that a quorum accepts makes it a learner. An existing `quorate.toml` stays as it
-    /// is. Before a new one is written, `check` gets the stored command line of its program.
+    /// is. Before a new one is written, `check` gets its first version.
     pub fn join(
         &self,
         tree: &PolicyTree,
@@ -229,8 +231,8 @@ impl LateMember {
         text: &str,
         check: ProgramCheck<'_>,
     ) -> Result<(), InitError> {
-        if let Some(program) = config.program().filter(|plan| plan.names_first_version()) {
-            check(&program.command)?;
+        if let Some(program) = config.program().filter(|plan| plan.version.is_named()) {
+            check(&program.version)?;
         }
         let staging = begin_staging(&self.dir)?;
         if self.dir.join(PROGRAM_DIR).symlink_metadata().is_err() {
@@ -345,7 +347,11 @@ impl LateMember {
         let rules = names.and_then(|names: Vec<String>| Profile::of_names(&names).ok());
         let edition = rules.as_ref().map(|rules| rules.edition);
         let mechanisms = rules.map(|rules| rules.mechanisms).filter(|names| !names.is_empty());
-        let complete = |spec| ProgramSpec { call_timeout_ms, mechanisms, edition, ..spec };
+        let complete = |mut program: ProgramSetup| {
+            program.version.edition = edition;
+            program.version.rules.mechanisms = mechanisms.map_or(Change::Keep, Change::Set);
+            ProgramSetup { call_timeout_ms, ..program }
+        };
         Ok(ClusterPlan {
             dir: self.dir.clone(),
             name: name.to_owned(),
@@ -357,7 +363,7 @@ impl LateMember {
 }
 
 /// Overrides the settings that the chain only suggests.
-fn prefer_own_choices(settings: &mut Settings, program: &ProgramSpec) {
+fn prefer_own_choices(settings: &mut Settings, program: &ProgramSetup) {
     if let Some(timeout_ms) = program.call_timeout_ms {
         let timeout_ms = i64::try_from(timeout_ms).unwrap_or(i64::MAX);
         settings.insert("copy.call_timeout_ms".to_owned(), timeout_ms.into());
@@ -397,10 +403,23 @@ fn first_rules(file: &ConfigFile) -> Profile {
 
 /// Checks that a new member has exactly the root and the variables of the first version.
 fn check_inputs(first: &Profile, given: &Profile) -> Result<(), ConfigError> {
-    if first.bundle != given.bundle {
+    if first.bundle.is_some() != given.bundle.is_some() {
+        return Err(mismatch(match first.bundle {
+            Some(_) => {
+                "the first version is from a Compose file; pass the file of `quorate pack` \
+                        with --first-version, or omit the program's options to fetch it"
+            }
+            None => {
+                "the first version is not from a Compose file; pass its options instead of \
+                     --first-version, or omit both to fetch it"
+            }
+        }));
+    }
+    let images = |rules: &Profile| (rules.root.clone(), rules.with.clone(), rules.bundle.clone());
+    if first.bundle.is_some() && images(first) != images(given) {
         return Err(mismatch(
-            "only one of the first version and yours is from a Compose file; omit the program's \
-             options, because a new member fetches its versions",
+            "the first version has other images or services; pass the file with which the cluster \
+             was created, or omit --first-version to fetch it",
         ));
     }
     let root = first.root_id().or(given.root_id()).map_or("--root", RootId::option);

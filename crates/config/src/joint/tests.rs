@@ -3,8 +3,9 @@ mod layer2;
 pub(crate) use layer2::SIX;
 
 use super::*;
-use crate::{AnswerRules, init::ProgramSpec};
+use crate::{AnswerRules, init::ProgramSetup};
 use quorate_protocol::EngineKind;
+use quorate_version::Change;
 use std::{collections::BTreeSet, os::unix::fs::PermissionsExt as _};
 
 /// Four organisations, each with its own folder.
@@ -102,8 +103,8 @@ fn all_members_get_the_same_cluster_for_any_file_order_and_encoding() {
     assert!(!organisations.dir("a").join("data").exists(), "old keys would get an empty vote log");
 }
 
-pub(crate) fn program(run: &str) -> ProgramSpec {
-    ProgramSpec { run: run.to_owned(), ..ProgramSpec::default() }
+pub(crate) fn program(run: &str) -> ProgramSetup {
+    ProgramSetup::of_line(run)
 }
 
 #[test]
@@ -254,11 +255,12 @@ fn released_roster() -> Roster {
 #[test]
 fn a_chain_gets_the_newest_edition_of_its_member_files_unless_the_option_names_one() {
     let mut replicas = released_roster().replicas;
-    let program = ProgramSpec::default();
+    let program = ProgramSetup::default();
     assert_eq!(program_rules(&program, &replicas).edition, 4);
     replicas[2].edition = Some(5);
     assert_eq!(program_rules(&program, &replicas).edition, 5);
-    let asked = ProgramSpec { edition: Some(4), ..program };
+    let mut asked = program;
+    asked.version.edition = Some(4);
     assert_eq!(program_rules(&asked, &replicas).edition, 4);
 }
 
@@ -345,7 +347,9 @@ fn a_new_gateway_waits_longer_than_its_program_may_take() {
         (600_000, None, 600_000),
     ] {
         let call_timeout_ms = Some(call_ms);
-        let program = Some(ProgramSpec { call_timeout_ms, mechanisms, ..ProgramSpec::default() });
+        let mut program = ProgramSetup { call_timeout_ms, ..ProgramSetup::default() };
+        program.version.rules.mechanisms = Option::map_or(mechanisms, Change::Keep, Change::Set);
+        let program = Some(program);
         let plan = ClusterPlan { program, ..ClusterPlan::example(Path::new("/")) };
         let (file, _) = derive_config(&plan, &released_roster(), MemberRole::Replica(ReplicaId(0)));
         let written: ConfigFile = toml::from_str(&crate::init::config_text(&file)).unwrap();

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     ClusterPlan,
-    init::ProgramSpec,
+    init::ProgramSetup,
     init_with_layer2, join,
     joint::tests::{Organisations, SIX, program, save_as_utf16},
 };
@@ -134,7 +134,8 @@ fn a_sequencer_of_organisations_runs_its_own_program_in_a_sandbox() {
     fs::create_dir(&files).unwrap();
     fs::write(files.join("shop.py"), "").unwrap();
     let (files, checkpoint_entries) = (Some(files), Some(50));
-    let spec = ProgramSpec { files, checkpoint_entries, copies_files: true, ..program("./shop") };
+    let mut spec = ProgramSetup { checkpoint_entries, copies_files: true, ..program("./shop") };
+    spec.version.files = files;
     let path = joint_cluster(&organisations, |plan| plan.program = Some(spec.clone()));
     edit(&path, "listen.operations = '127.0.0.1:7555'");
     let (config, dir) = (SequencerConfig::load(&path).unwrap(), organisations.dir("y"));
@@ -142,7 +143,9 @@ fn a_sequencer_of_organisations_runs_its_own_program_in_a_sandbox() {
     let SequencerProgram { plan, versions_of, .. } = config.program.unwrap();
     assert_eq!((plan.number, plan.home, versions_of), (5, dir.join("data/program"), None));
     assert_eq!(plan.agreed.unwrap().keys_dir, dir.join("keys"));
-    assert!(plan.files.unwrap() == dir.join("program") && dir.join("program/shop.py").exists());
+    assert!(
+        plan.version.files.unwrap() == dir.join("program") && dir.join("program/shop.py").exists()
+    );
     for closed in [dir.join("keys"), organisations.dir("x"), organisations.dir("a")] {
         assert!(plan.closed.contains(&closed), "{closed:?}");
     }
@@ -326,7 +329,7 @@ fn a_chain_of_quorate_dev_keeps_its_policy_its_urls_and_its_body_limit() {
 fn checkpoints_are_fixed_when_a_chain_with_layer_2_is_created() {
     let folder = tempfile::tempdir().unwrap();
     let create = |name: &str, checkpoint_entries| {
-        let program = Some(ProgramSpec { checkpoint_entries, ..program("./shop") });
+        let program = Some(ProgramSetup { checkpoint_entries, ..program("./shop") });
         let plan = ClusterPlan { program, ..ClusterPlan::example(&folder.path().join(name)) };
         dev_cluster(&plan);
         plan.dir.join("r0/quorate.toml")

@@ -481,8 +481,8 @@ fn find_start(
     plan: &ProgramPlan,
     previous: Option<StartPoint>,
 ) -> Result<StartPoint, FilesError> {
-    let Some(source) = source else { return states.refresh_start_point(previous, plan) };
-    let start = states.refresh_start_point(previous, &source.first_plan(plan))?;
+    let Some(source) = source else { return states.refresh_start_point(previous, &plan.version) };
+    let start = states.refresh_start_point(previous, &source.first_plan(plan).version)?;
     states.versions().copy_version(source, &start.version)?;
     Ok(start)
 }

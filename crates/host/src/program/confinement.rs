@@ -78,7 +78,7 @@ fn sandbox_with_paths(plan: &ProgramPlan) -> io::Result<Sandbox> {
         .rules()
         .unpacked_root()
         .map(|root| ProgramVersions::beside(&plan.home).roots().files(root));
-    let files = plan.files.as_ref().map(absolute).transpose()?;
+    let files = plan.version.files.as_ref().map(absolute).transpose()?;
     let linked_files = files.as_deref().map(linked::folder_of);
     let linked = plan.secret_folders.link_targets(&plan.home)?;
     Ok(Sandbox {

@@ -5,11 +5,10 @@ use crate::agreed::AgreedValues;
 use quorate_sandbox::{Author, NoticeBoard, SandboxExceptions};
 use quorate_types::Index;
 use quorate_version::{
-    Behaviour, DumpRules, Mechanism, OneOff, Profile, ProgramCommand, Readiness,
+    Behaviour, DumpRules, Mechanism, OneOff, Profile, Readiness, Version,
     rules::mechanism::AGREED_HOME,
 };
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -18,20 +17,11 @@ use tracing::info;
 /// Which program to run, and how.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ProgramPlan {
-    /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced. It has the
-    /// version's [`Profile`].
-    pub command: ProgramCommand,
+    /// What runs. `{port}`, `{i}` and `{dir}` in its command line are replaced.
+    pub version: Version,
     /// The value of `{i}`.
     pub number: u16,
-    /// The folder of which the program gets a working copy. Without it, the folder starts empty.
-    pub files: Option<PathBuf>,
-    /// The archive of the first version's root.
-    pub root: Option<PathBuf>,
-    /// The file with the first version's variables.
-    pub env_file: Option<PathBuf>,
-    /// The first version's other inputs.
-    pub further: FurtherInputs,
-    /// The files that earlier versions left. They are merged with `files`.
+    /// The files that earlier versions left. They are merged with the version's.
     pub inherits: Option<InheritedFiles>,
     /// The program's private folder, which holds everything that it writes.
     pub home: PathBuf,
@@ -76,7 +66,7 @@ impl ProgramPlan {
     /// Returns the rules under which the program runs.
     #[must_use]
     pub fn rules(&self) -> &Profile {
-        self.command.profile()
+        self.version.profile()
     }
 
     /// Returns how the program is treated. In the session tier, it must reach its gate.
@@ -101,14 +91,7 @@ impl ProgramPlan {
 
     /// Returns the command line as the operator wrote it.
     pub(crate) fn line(&self) -> &str {
-        self.command.line()
-    }
-
-    /// Whether the configuration names the first version. A member that has joined without it has
-    /// only its rules, and gets the rest from its peers.
-    #[must_use]
-    pub fn names_first_version(&self) -> bool {
-        !self.line().trim().is_empty()
+        self.version.line()
     }
 
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
@@ -123,17 +106,6 @@ impl ProgramPlan {
             times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;
         Some(if behaviour.has_equal_files { times.with_user_home(&self.home) } else { times })
     }
-}
-
-/// Where the first version's further inputs come from.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct FurtherInputs {
-    /// The archives of the further images, by their names.
-    pub images: BTreeMap<String, PathBuf>,
-    /// The files with the dump scripts that are not built in.
-    pub scripts: Vec<PathBuf>,
-    /// The file with its bundle.
-    pub bundle: Option<PathBuf>,
 }
 
 /// The operator's settings for saving.

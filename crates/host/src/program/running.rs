@@ -88,20 +88,18 @@ impl ProgramPlan {
     /// Recreates the program's folder, and returns what runs in it. Unless it `keeps_others`, the
     /// data of other versions' images and volumes goes.
     fn prepare(&self, keeps_others: bool) -> Result<Vec<Part>, ProgramError> {
-        let (rules, _line) = Profile::split(&self.command).map_err(|error| {
-            ProgramError::Start { command: self.command.to_string(), reason: error.to_string() }
-        })?;
-        machine::check_mechanisms(&rules)?;
+        let rules = self.rules();
+        machine::check_mechanisms(rules)?;
         if rules.has(Mechanism::Offline) && !self.behaviour().has_own_network {
             machine::check_mechanism(Mechanism::Offline)?;
         }
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let store = ProgramVersions::beside(&self.home);
-        store.add_configured_inputs(self)?;
-        let inputs = store.prepare_inputs(&self.command)?;
+        store.add_configured_inputs(&self.version)?;
+        let inputs = store.prepare_inputs(&self.version)?;
         self.create_folder(self.start_time())?;
-        machine::check_folder(&rules, &self.home)?;
+        machine::check_folder(rules, &self.home)?;
         if let Some(bundle) = &inputs.bundle {
             let program = rules.subnet().program;
             shared::take_over(&self.home, bundle, program.as_deref(), self.start_time())?;
@@ -112,7 +110,7 @@ impl ProgramPlan {
             }
         }
         if rules.behaviour().has_databases && !keeps_others {
-            let used = UsedFolders::of(&rules, inputs.bundle.as_ref());
+            let used = UsedFolders::of(rules, inputs.bundle.as_ref());
             remove_others(&self.home, &used, self.start_time())?;
         }
         let parts = Part::all_of(self, inputs);
@@ -125,9 +123,12 @@ impl ProgramPlan {
     pub(crate) fn overlays(&self, next: &Digest) -> Result<Vec<Overlay>, ProgramError> {
         let store = ProgramVersions::beside(&self.home);
         let parts_of = |plan: &Self| {
-            store.prepare_inputs(&plan.command).map(|inputs| Part::all_of(plan, inputs))
+            store.prepare_inputs(&plan.version).map(|inputs| Part::all_of(plan, inputs))
         };
-        let later = parts_of(&Self { command: store.read_line(next)?.into(), ..self.clone() })?;
+        let later = parts_of(&Self {
+            version: store.get(next)?.with_files_of(&self.version),
+            ..self.clone()
+        })?;
         let heirs = Vec::from_iter(later.iter().filter_map(Part::worker_files));
         let overlay_of = |part: &Part| {
             let has_heir =

@@ -81,7 +81,7 @@ use linked::LinkedFiles;
 use quorate_proof::sha256;
 use quorate_system::files::{make_folder, rename, write};
 use quorate_types::{Digest, Index};
-use quorate_version::{FilesError, Profile, Readiness};
+use quorate_version::{FilesError, Profile, Readiness, Version};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     fs, io,
@@ -116,15 +116,15 @@ impl ProgramVersions {
 
     /// Stores a copy of a version. Returns its digest, and whether it is new.
     pub fn add(&self, command: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
-        self.add_as(files, Unhashed::Keep, |_| Ok(command.to_owned()))
+        self.add_as(files, Unhashed::Keep, |_| parse(command.to_owned()))
     }
 
-    /// Like [`Self::add`], with the command line that `choose` returns for the copied files.
+    /// Like [`Self::add`], with the version that `choose` returns for the copied files.
     fn add_as(
         &self,
         files: Option<&Path>,
         unhashed: Unhashed,
-        choose: impl FnOnce(&Path) -> io::Result<String>,
+        choose: impl FnOnce(&Path) -> io::Result<Version>,
     ) -> Result<(Digest, bool), FilesError> {
         let unfinished = self.store.unfinished_folder().map_err(FilesError::at(self.path()))?;
         let added = self.add_via(&unfinished, choose, files, unhashed);
@@ -135,7 +135,7 @@ impl ProgramVersions {
     fn add_via(
         &self,
         unfinished: &Path,
-        choose: impl FnOnce(&Path) -> io::Result<String>,
+        choose: impl FnOnce(&Path) -> io::Result<Version>,
         files: Option<&Path>,
         unhashed: Unhashed,
     ) -> Result<(Digest, bool), FilesError> {
@@ -147,17 +147,17 @@ impl ProgramVersions {
         }
         let file = unfinished.join("line");
         let to_error = FilesError::at(unfinished);
-        let command = &choose(&copy).map_err(&to_error)?;
-        let rules = Profile::of(command);
+        let chosen = &choose(&copy).map_err(&to_error)?;
+        let rules = chosen.profile();
         if rules.image.is_some() {
             check_files_of_image(&copy, rules.has_further_folder())?;
         }
-        fs::write(&file, command).map_err(&to_error)?;
+        fs::write(&file, chosen.text()).map_err(&to_error)?;
         let from = files.unwrap_or(&copy);
-        let version = version_digest(command, &copy, from).map_err(&to_error)?;
+        let version = version_digest(chosen, &copy, from).map_err(&to_error)?;
         let to = self.folder(&version);
-        if Profile::of(command).contained && (unhashed == Unhashed::Refresh || !to.exists()) {
-            contain(command, &copy, from, (&to, version)).map_err(FilesError::at(from))?;
+        if rules.contained && (unhashed == Unhashed::Refresh || !to.exists()) {
+            contain(chosen, &copy, from, (&to, version)).map_err(FilesError::at(from))?;
         }
         if to.exists() {
             let stored = to.join("files");
@@ -185,8 +185,8 @@ impl ProgramVersions {
     pub(crate) fn copy_version(&self, source: &Self, version: &Digest) -> Result<(), FilesError> {
         let folder = source.folder(version);
         if !self.contains(version) && source.contains(version) {
-            let line = fs::read_to_string(folder.join("line")).map_err(FilesError::at(&folder))?;
-            if self.add(&line, Some(&folder.join("files")))?.0 != *version {
+            let stored = source.get(version)?;
+            if self.add(stored.text(), stored.files.as_deref())?.0 != *version {
                 let changed = io::Error::other("the version's files changed after its deployment");
                 return Err(FilesError::at(&folder)(changed));
             }
@@ -238,6 +238,12 @@ impl ProgramVersions {
         }
     }
 
+    /// Reads a stored version. One with rules of a later release gives an error, but is not damaged.
+    pub fn get(&self, version: &Digest) -> Result<Version, FilesError> {
+        let folder = self.folder(version);
+        read_version(&folder).map_err(FilesError::at(&folder))
+    }
+
     /// Whether a version is stored.
     pub fn contains(&self, version: &Digest) -> bool {
         self.folder(version).exists()
@@ -251,14 +257,13 @@ impl ProgramVersions {
         plan: &ProgramPlan,
     ) -> Option<ProgramPlan> {
         let folder = self.folder(version);
-        let command = fs::read_to_string(folder.join("line")).ok()?;
+        let stored = self.get(version).ok()?;
         if !self.is_complete(version) {
             return None;
         }
-        let files = Some(folder.join("files"));
         let readiness = self.readiness(version, &plan.readiness);
         let notices = plan.notices.recording_in(folder.join(NOTICES_FILE));
-        let system = if Profile::of(&command).root.is_none() {
+        let system = if stored.profile().root.is_none() {
             Some(SystemWatch { folder, start })
         } else {
             None
@@ -266,10 +271,9 @@ impl ProgramVersions {
         let named = plan.saving.keep_killed.as_ref();
         let survives_crashes = named.is_some_and(|named| self.is_named_by(version, named));
         Some(ProgramPlan {
-            command: command.into(),
+            version: stored,
             saving: Saving { survives_crashes, ..plan.saving.clone() },
             system,
-            files,
             inherits: None,
             readiness,
             notices,
@@ -300,7 +304,7 @@ enum Unhashed {
 /// Adds what `copy`, a copy of the files `from`, links to. If the version is stored already and an
 /// unhashed part has changed, as after a `pip install`, the stored version gets the new parts.
 fn contain(
-    command: &str,
+    chosen: &Version,
     copy: &Path,
     from: &Path,
     (stored, version): (&Path, Digest),
@@ -313,7 +317,7 @@ fn contain(
         return Ok(());
     }
     found.write(copy)?;
-    if version_digest(command, copy, copy)? != version {
+    if version_digest(chosen, copy, copy)? != version {
         return Err(io::Error::other("the files changed while they were copied"));
     }
     // A part whose original is gone must not be lost.
@@ -330,8 +334,8 @@ fn contain(
 
 /// Hashes a version's command line, and `folder`, which is a copy of the files `from`. The targets
 /// of absolute links differ between operators, and are not hashed.
-fn version_digest(command: &str, folder: &Path, from: &Path) -> io::Result<Digest> {
-    hash_version(command, &hash_files(&Profile::of(command), folder, from)?)
+fn version_digest(version: &Version, folder: &Path, from: &Path) -> io::Result<Digest> {
+    hash_version(version.text(), &hash_files(version.profile(), folder, from)?)
 }
 
 /// The path, the kind and the hash of each entry of a version.
@@ -355,4 +359,15 @@ fn hash_files(rules: &Profile, folder: &Path, from: &Path) -> io::Result<HashedF
 
 fn hash_version(command: &str, listed: &HashedFiles) -> io::Result<Digest> {
     borsh::to_vec(&("quorate-program/1", command, listed)).map(|bytes| sha256(&bytes))
+}
+
+/// Reads the version in a folder.
+pub(super) fn read_version(folder: &Path) -> io::Result<Version> {
+    let mut version = parse(fs::read_to_string(folder.join("line"))?)?;
+    version.files = Some(folder.join("files"));
+    Ok(version)
+}
+
+fn parse(text: String) -> io::Result<Version> {
+    Version::parse(text).map_err(io::Error::other)
 }

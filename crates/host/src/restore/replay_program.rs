@@ -57,7 +57,7 @@ fn problem_of_tool(loss: StateLoss) -> InstanceProblem {
 impl ReplayProgram {
     /// Stores the program's files, without starting it.
     pub fn new(plan: ProgramPlan) -> Result<Self, InstanceProblem> {
-        let start = KeptStates::beside(&plan.home).start_point(&plan).map_err(problem)?;
+        let start = KeptStates::beside(&plan.home).start_point(&plan.version).map_err(problem)?;
         Ok(Self::at(start, plan))
     }
 
@@ -77,7 +77,7 @@ impl ReplayProgram {
     }
 
     fn move_to_newest_state(&mut self) -> Result<(), InstanceProblem> {
-        self.start = self.states.start_point(&self.plan).map_err(problem)?;
+        self.start = self.states.start_point(&self.plan.version).map_err(problem)?;
         self.dump = None;
         self.checkpoints = CheckpointRule::at(&self.start, &self.plan);
         Ok(())
@@ -121,7 +121,7 @@ impl ReplayProgram {
     ) -> Result<(), InstanceProblem> {
         let own = ProgramVersions::beside(&replica.home);
         if let Some(first) = own.stored_first()
-            && !self.plan.names_first_version()
+            && !self.plan.version.is_named()
         {
             // The replica knows only the name, but the audited store may have the version.
             self.states.versions().name_first(&first).map_err(problem)?;

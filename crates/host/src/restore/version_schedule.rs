@@ -376,7 +376,7 @@ impl VersionSchedule {
         let previous = self.start.clone();
         let first = states.versions().stored_first();
         let find = move |previous| {
-            let start = states.refresh_start_point(previous, &plan);
+            let start = states.refresh_start_point(previous, &plan.version);
             // The note only feeds the status.
             let _ = states.versions().note_first_hashes();
             start
@@ -493,7 +493,8 @@ impl VersionSchedule {
         .await?;
         let states = self.states.clone();
         let plan = self.plan.clone();
-        let start = self.start.insert(run_blocking(move || states.start_point(&plan)).await?);
+        let start =
+            self.start.insert(run_blocking(move || states.start_point(&plan.version)).await?);
         self.is_restarted = self.plan.restarts_at(start.next);
         self.checkpoints = CheckpointRule::at(start, &self.plan);
         if start.next != self.scanned {
@@ -532,7 +533,7 @@ mod tests {
             checkpoint_entries: Some(interval),
             ..fixture.plan.clone()
         };
-        let start = Some(fixture.states.start_point(&plan).unwrap());
+        let start = Some(fixture.states.start_point(&plan.version).unwrap());
         VersionSchedule {
             start,
             checkpoints: CheckpointRule::of(FIRST_INDEX, Some(interval), false),

@@ -138,7 +138,7 @@ mod tests {
         let fixture = Fixture::new(&[("app", "100")]);
         let states = fixture.states.clone();
         let plan = fixture.plan.clone();
-        let find = move |previous| states.refresh_start_point(previous, &plan);
+        let find = move |previous| states.refresh_start_point(previous, &plan.version);
         let mut checks = FileChecks::new(fixture.states.clone());
         let start = checks.find_start(None, find.clone()).await.unwrap();
         let stored = fixture.states.versions().folder(&start.version).join("files/app");

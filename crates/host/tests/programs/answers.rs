@@ -15,7 +15,7 @@ const REQUESTS: &str = "QUORATE_FILE_REQUESTS";
 /// Sends these requests to `answers.c`. Returns the hash and the number of waits for each.
 fn responses(site: &Site, command: String, requests: &[u8]) -> (Vec<String>, Vec<u32>) {
     compile(site, "answers");
-    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
+    let mut program = Program::new(ProgramPlan { version: site.version(command), ..site.plan() });
     crate::block_on(async {
         let endpoint = program.restart().await.unwrap();
         let mut results = Vec::new();

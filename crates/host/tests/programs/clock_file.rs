@@ -14,7 +14,7 @@ fn run(edition: u8, mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<St
     let site = Site::with_common_secret();
     let command = Profile { edition, ..rules_with(mechanisms)? }.join("exec ./clocks");
     compile(&site, "clocks");
-    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
+    let mut program = Program::new(ProgramPlan { version: site.version(command), ..site.plan() });
     Some(crate::block_on(async {
         let endpoint = program.restart().await.unwrap();
         let mut results = Vec::new();

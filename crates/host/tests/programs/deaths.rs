@@ -24,7 +24,7 @@ fn notices(rules: &Profile, death: &str, is_live: bool) -> bool {
     let site = Site::with_common_secret();
     fs::write(site.path("shop/deaths.py"), include_str!("deaths.py")).unwrap();
     let command = rules.join(&format!("python3 deaths.py {{port}} {death}"));
-    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
+    let mut program = Program::new(ProgramPlan { version: site.version(command), ..site.plan() });
     let ended = block_on(async {
         if let Err(ended) = program.restart().await {
             assert_eq!(death, "bus", "{ended}");

@@ -7,7 +7,7 @@ use crate::{
 use quorate_host::program::{Program, ProgramPlan};
 use quorate_image::Image;
 use quorate_proof::sha256;
-use quorate_version::{FurtherImage, Mechanism, Profile};
+use quorate_version::{FurtherImage, Mechanism, Profile, Version};
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -58,15 +58,16 @@ impl TestImage {
     /// Returns the plan of this image under a name, with these further ones.
     pub(crate) fn plan_with(&self, own: &str, further: &[(&str, &Self)]) -> ProgramPlan {
         let mut plan = self.plan();
-        let (mut rules, line) = Profile::split(&plan.command).unwrap();
+        let mut rules = plan.rules().clone();
         rules.image.as_mut().unwrap().name = Some(own.to_owned());
         for (name, image) in further {
             let saved = image.save();
             let id = Image::read(&saved).unwrap().archive.id.hash().to_string();
             FurtherImage::named_in(&mut rules.with, name).id = id;
-            plan.further.images.insert((*name).to_owned(), saved);
+            plan.version.inputs.images.insert((*name).to_owned(), saved);
         }
-        ProgramPlan { command: rules.join(line).into(), ..plan }
+        let version = Version::new(rules, plan.version.line()).with_files_of(&plan.version);
+        ProgramPlan { version, ..plan }
     }
 
     fn save(&self) -> PathBuf {
@@ -101,11 +102,9 @@ impl TestImage {
             image: Some(image.asked_rules(None, &[]).unwrap()),
             ..self.rules.clone()
         };
-        ProgramPlan {
-            command: rules.join(&image.line(None).unwrap()).into(),
-            root: Some(saved.to_owned()),
-            files: Some(self.site.path("empty")),
-            ..self.site.plan()
-        }
+        let mut version = Version::new(rules, &image.line(None).unwrap());
+        version.inputs.root = Some(saved.to_owned());
+        version.files = Some(self.site.path("empty"));
+        ProgramPlan { version, ..self.site.plan() }
     }
 }

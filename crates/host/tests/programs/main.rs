@@ -282,7 +282,7 @@ fn a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled() {
     let site = Site::with_common_secret();
     // A program that exits slowly outlasts the first stop.
     let command = format!("trap 'sleep 0.2' TERM; {}", command("one"));
-    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
+    let mut program = Program::new(ProgramPlan { version: site.version(command), ..site.plan() });
     block_on(async {
         program.restart().await.unwrap();
         let _ = timeout(Duration::ZERO, program.stop()).await;
@@ -299,9 +299,12 @@ fn the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
         let keep_killed = keeps.then(|| site.add(&command).to_string());
         let saving =
             Saving { timeout: Duration::from_millis(100), keep_killed, ..Saving::default() };
-        let mut program =
-            ReplayProgram::new(ProgramPlan { command: command.into(), saving, ..site.plan() })
-                .unwrap();
+        let mut program = ReplayProgram::new(ProgramPlan {
+            version: site.version(command),
+            saving,
+            ..site.plan()
+        })
+        .unwrap();
         block_on(async {
             program.restart().await.unwrap();
             program.process().unwrap().begin_request(UnixMillis(5), Digest::ZERO).await;
@@ -324,7 +327,7 @@ fn a_daemon_gets_its_signal_after_the_program_has_exited() {
         fs::write(site.path("shop/daemon.sh"), daemon).unwrap();
         let command = Profile { edition, ..Profile::NEWEST }.join(&line);
         assert_eq!(
-            stops::checkpoint(ProgramPlan { command: command.into(), ..site.plan() }),
+            stops::checkpoint(ProgramPlan { version: site.version(command), ..site.plan() }),
             Ok(())
         );
         let exits = fs::read_to_string(site.path("data/versions/kept-9/work/exits")).unwrap();

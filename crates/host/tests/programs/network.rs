@@ -28,8 +28,8 @@ fn ask(address: &InstanceAddress, line: &str) -> String {
 fn evaluator(site: &Site, further: &[Mechanism]) -> Option<Program> {
     fs::write(site.path("shop/network.py"), include_str!("network.py")).unwrap();
     let rules = rules_with(&[&Mechanism::DEFAULT, further].concat())?;
-    let command = rules.join("exec python3 network.py {port}").into();
-    Some(Program::new(ProgramPlan { command, ..site.plan() }))
+    let version = site.version(rules.join("exec python3 network.py {port}"));
+    Some(Program::new(ProgramPlan { version, ..site.plan() }))
 }
 
 /// Returns the process ids of this process's holders.

@@ -50,7 +50,7 @@ fn start(site: &Site, rules: &Profile, arguments: &str) -> Program {
     fs::write(site.path("shop/listeners.py"), include_str!("listeners.py")).unwrap();
     let command = rules.join(&format!("python3 listeners.py {{port}} {arguments}"));
     let readiness = Readiness { output: Some(",end".to_owned()), ..Readiness::default() };
-    Program::new(ProgramPlan { command: command.into(), readiness, ..site.plan() })
+    Program::new(ProgramPlan { version: site.version(command), readiness, ..site.plan() })
 }
 
 fn output_of(command: &mut Command) -> String {
@@ -143,7 +143,7 @@ pub(crate) fn the_operator_is_warned_of_each_port_that_the_tracer_does_not_close
         let command = rules.join(&format!("python3 -c \"{script}\""));
         let readiness = Readiness { output: Some("up".to_owned()), ..Readiness::default() };
         let mut program =
-            Program::new(ProgramPlan { command: command.into(), readiness, ..site.plan() });
+            Program::new(ProgramPlan { version: site.version(command), readiness, ..site.plan() });
         block_on(async {
             program.restart().await.unwrap();
             program.stop().await;

@@ -43,8 +43,11 @@ fn are_kept(rules: &Profile, codes: &[u8], is_named: bool) -> Vec<bool> {
     let command = rules.join(&with_store(&site));
     let keep_killed = is_named.then(|| site.add(&command).to_string());
     let saving = Saving { keep_killed, ..Saving::default() };
-    let results =
-        checkpoints(&site, ProgramPlan { command: command.into(), saving, ..site.plan() }, codes);
+    let results = checkpoints(
+        &site,
+        ProgramPlan { version: site.version(command), saving, ..site.plan() },
+        codes,
+    );
     for InstanceProblem { code, reason } in
         results.iter().filter_map(|result| result.as_ref().err())
     {
@@ -73,7 +76,7 @@ pub(crate) fn zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save() {
         "sh parent.sh & until [ -e $TMPDIR/up ]; do sleep 0.05; done; false & exec {}",
         command("one")
     );
-    let plan = ProgramPlan { command: Profile::NEWEST.join(&line).into(), ..site.plan() };
+    let plan = ProgramPlan { version: site.version(Profile::NEWEST.join(&line)), ..site.plan() };
     assert_eq!(checkpoints(&site, plan, &[0]), [Ok(())]);
 }
 

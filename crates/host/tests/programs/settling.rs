@@ -39,7 +39,7 @@ async fn start(site: &Site, notices: &NoticeBoard) -> Option<(Program, BufReader
     fs::write(site.path("shop/shop.py"), SHOP).unwrap();
     let command = rules.join("exec python3 shop.py {port}");
     let mut program = Program::new(ProgramPlan {
-        command: command.into(),
+        version: site.version(command),
         notices: notices.clone(),
         ..site.plan()
     });
@@ -106,9 +106,9 @@ while True: server.accept()
         let site = Site::with_common_secret();
         fs::write(site.path("shop/shop.py"), script).unwrap();
         let line = format!("exec python3 shop.py {{port}} {seconds}");
-        let command = Profile { edition, ..newest }.join(&line).into();
+        let version = site.version(Profile { edition, ..newest }.join(&line));
         let start_timeout = Duration::from_secs(300);
-        let mut program = Program::new(ProgramPlan { command, start_timeout, ..site.plan() });
+        let mut program = Program::new(ProgramPlan { version, start_timeout, ..site.plan() });
         crate::block_on(async {
             program.restart().await.unwrap();
             assert_eq!(site.path("data/program/work/loaded").exists(), has_waited, "{seconds} s");

@@ -9,7 +9,7 @@ use quorate_host::{
 use quorate_proof::{ChainRules, Coverage};
 use quorate_sandbox::{Notice, NoticeBoard, SandboxExceptions};
 use quorate_types::{Digest, Request, Salt, UnixMillis};
-use quorate_version::Readiness;
+use quorate_version::{Readiness, Version};
 use std::{fs, path::PathBuf};
 
 pub(crate) const NAME: &str = "shop.example";
@@ -110,14 +110,17 @@ impl Site {
         fs::File::open(self.path("data/program/lock")).unwrap().try_lock().is_err()
     }
 
+    /// Returns the version with this stored text, and with the shop's files.
+    pub(crate) fn version(&self, text: impl Into<String>) -> Version {
+        let mut version = Version::parse(text.into()).unwrap();
+        version.files = Some(self.path("shop"));
+        version
+    }
+
     pub(crate) fn plan(&self) -> ProgramPlan {
         ProgramPlan {
-            command: command("one").into(),
+            version: self.version(command("one")),
             number: 0,
-            files: Some(self.path("shop")),
-            root: None,
-            env_file: None,
-            further: Default::default(),
             inherits: None,
             system: None,
             saving: Default::default(),

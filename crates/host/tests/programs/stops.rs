@@ -29,7 +29,7 @@ pub(crate) fn checkpoint(plan: ProgramPlan) -> Result<(), String> {
 fn plan_of(site: &Site, rules: &Profile, script: &str) -> ProgramPlan {
     compile(site, "server");
     let readiness = Readiness { output: Some("ready".to_owned()), ..Readiness::default() };
-    ProgramPlan { command: rules.join(script).into(), readiness, ..site.plan() }
+    ProgramPlan { version: site.version(rules.join(script)), readiness, ..site.plan() }
 }
 
 pub(crate) fn has_saved(site: &Site, name: &str) -> bool {
@@ -126,7 +126,7 @@ pub(crate) fn the_crash_of_a_server_ends_the_program_unless_its_version_is_named
     for (edition, is_named, survives) in [(4, false, false), (4, true, true), (3, false, true)] {
         let site = Site::with_common_secret();
         let plan = plan_of(&site, &Profile { edition, ..newest.clone() }, script);
-        let keep_killed = is_named.then(|| site.add(&plan.command).to_string());
+        let keep_killed = is_named.then(|| site.add(plan.version.text()).to_string());
         let saving = Saving { keep_killed, ..Saving::default() };
         let mut replay = ReplayProgram::new(ProgramPlan { saving, ..plan }).unwrap();
         block_on(async {

@@ -85,7 +85,7 @@ fn rules(further: &[Mechanism]) -> Option<Profile> {
 }
 
 fn plan(site: &Site, line: &str, further: &[Mechanism]) -> Option<ProgramPlan> {
-    Some(ProgramPlan { command: rules(further)?.join(line).into(), ..site.plan() })
+    Some(ProgramPlan { version: site.version(rules(further)?.join(line)), ..site.plan() })
 }
 
 fn with_timeout(ms: u64) -> CallRules {
@@ -112,8 +112,8 @@ pub(crate) fn each_kind_of_timeout_ends_at_its_own_deadline_with_or_without_the_
         fs::create_dir(site.path("shop/timed")).unwrap();
         compile(&site, "timed/kinds");
         let Some(rules) = rules(&[further]) else { continue };
-        let command = Profile { edition, ..rules }.join(line).into();
-        let plan = ProgramPlan { command, ..site.plan() };
+        let version = site.version(Profile { edition, ..rules }.join(line));
+        let plan = ProgramPlan { version, ..site.plan() };
         let answer = block_on(async {
             let mut instance = Instance::start(plan, call_rules()).await;
             instance.get(HOUR_MS, "/").await.unwrap()
@@ -195,7 +195,8 @@ pub(crate) fn unordered_rows_agree_with_a_replay_in_postgresql_with_autovacuum_l
     let line = format!("exec python3 -S database.py {programs} 5432");
     let Some(rules) = rules(&[Mechanism::Namespaces]) else { return };
     let command = Profile { own_ports: [5432].into(), ..rules }.join(&line);
-    let answers = compare(&site, ProgramPlan { command: command.into(), ..site.plan() }, statement);
+    let answers =
+        compare(&site, ProgramPlan { version: site.version(command), ..site.plan() }, statement);
     let mut counts = answers.iter().filter_map(|answer| Some(answer.split_once('|')?.0));
     assert!(counts.any(|count| count != "0"), "autovacuum has not run: {answers:?}");
 }
@@ -255,9 +256,9 @@ pub(crate) fn a_repeating_timer_makes_up_the_last_minute_of_each_pause_from_edit
     for (edition, expected) in [(4, [1, 1]), (5, [200, 601])] {
         let site = site();
         let Some(rules) = rules(&[]) else { return };
-        let command = Profile { edition, ..rules }.join(PYTHON).into();
+        let version = site.version(Profile { edition, ..rules }.join(PYTHON));
         let turns = block_on(async {
-            let plan = ProgramPlan { command, ..site.plan() };
+            let plan = ProgramPlan { version, ..site.plan() };
             let mut instance = Instance::start(plan, call_rules()).await;
             let mut counts = Vec::new();
             for after_ms in [1_000, 21_000, HOUR_MS] {
@@ -335,7 +336,7 @@ pub(crate) fn a_timer_that_ends_the_program_is_named_and_keep_killed_keeps_its_f
         // The guard has to kill the other process before it ends.
         let line = format!("sleep 9999999 & {PYTHON}");
         let Some(plan) = plan(&site, &line, &[]) else { return };
-        let keep_killed = is_named.then(|| site.add(&plan.command).to_string());
+        let keep_killed = is_named.then(|| site.add(plan.version.text()).to_string());
         let plan = ProgramPlan { saving: Saving { keep_killed, ..Saving::default() }, ..plan };
         block_on(async {
             let mut instance = Instance::start(plan, call_rules()).await;

@@ -48,7 +48,7 @@ fn program(site: &Site, edition: u8, mechanisms: &[Mechanism]) -> ReplayProgram 
     let rules = Profile { edition, ..Profile::NEWEST };
     let rules = rules.with(mechanisms.iter().copied().collect(), Vec::new());
     let command = rules.join("exec python3 tokens.py serve");
-    ReplayProgram::new(ProgramPlan { command: command.into(), ..site.plan() }).unwrap()
+    ReplayProgram::new(ProgramPlan { version: site.version(command), ..site.plan() }).unwrap()
 }
 
 fn repeats(tokens: &[String]) -> usize {
@@ -92,7 +92,7 @@ pub(crate) fn any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
     fs::write(site.path("shop/timers.cjs"), include_str!("timers.cjs")).unwrap();
     let command =
         Profile::NEWEST.with([Mechanism::Trace].into(), Vec::new()).join("node timers.cjs");
-    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
+    let mut program = Program::new(ProgramPlan { version: site.version(command), ..site.plan() });
     crate::block_on(async {
         let endpoint = program.restart().await.unwrap();
         for time in [1, 2, 60_000].map(|after| GENESIS.0 + after) {

@@ -13,7 +13,7 @@ pub(crate) fn run(site: &Site, rules: &Profile, line: &str) -> Vec<String> {
     let command = rules.join(&format!("exec {line} >../tmp/out"));
     let readiness = Readiness { output: Some("never".to_owned()), ..Readiness::default() };
     let mut program =
-        Program::new(ProgramPlan { command: command.into(), readiness, ..site.plan() });
+        Program::new(ProgramPlan { version: site.version(command), readiness, ..site.plan() });
     let ended = crate::block_on(program.restart()).unwrap_err().to_string();
     assert!(ended.contains("exit status: 0"), "{ended}");
     fs::read_to_string(site.path("data/program/tmp/out")).unwrap().lines().map(Into::into).collect()
@@ -72,7 +72,7 @@ pub(crate) fn a_start_ends_after_the_work_that_its_own_connection_has_caused() {
     let script = "import os, socket; server = socket.create_server(('', {port})); server.accept(); \
                   sum(range(200_000)); os.mkdir('../tmp/done'); server.accept()";
     let command = rules.join(&format!("exec python3 -c \"{script}\""));
-    let mut program = Program::new(ProgramPlan { command: command.into(), ..site.plan() });
+    let mut program = Program::new(ProgramPlan { version: site.version(command), ..site.plan() });
     crate::block_on(async {
         program.restart().await.unwrap();
         assert!(site.path("data/program/tmp/done").exists());

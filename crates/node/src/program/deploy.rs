@@ -150,7 +150,8 @@ pub(crate) async fn store(
             }
         }
         let hints = new.hints.iter().filter(|hint| hint.len() <= NewVersion::HINT_BYTES_MAX);
-        let rules = Vec::from_iter(hints.take(NewVersion::HINTS_MAX).map(|hint| Profile::of(hint)));
+        let rules = hints.take(NewVersion::HINTS_MAX).filter_map(|hint| Profile::split(hint).ok());
+        let rules = Vec::from_iter(rules.map(|(rules, _line)| rules));
         let hints = Hints { accepted: if rules.is_empty() { None } else { accepted }, rules };
         let (version, is_new) =
             versions.add_with_hints(&new.run, new.files.as_deref(), &decided, &hints)?;

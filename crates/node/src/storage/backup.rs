@@ -297,8 +297,8 @@ pub fn restore<S: Disk>(
     if let Some(plan) = config.program() {
         // The member's own copy has its own unhashed parts. A plain restore may precede those
         // files.
-        if state.is_some() || plan.files.as_ref().is_none_or(|files| files.exists()) {
-            store.first_version(plan)?;
+        if state.is_some() || plan.version.files.as_ref().is_none_or(|files| files.exists()) {
+            store.first_version(&plan.version)?;
         }
     }
     versions.copy_versions_to(store.versions())?;

@@ -175,6 +175,25 @@ impl ProfileChange {
         self.set_values(Profile { folder, edition, ..parts })
     }
 
+    /// Returns `base` with what this change names in its place, in any edition. Unlike the rules
+    /// of a deployment, these are not checked, and a Compose file resets nothing.
+    #[must_use]
+    pub fn over(&self, base: &Profile, edition: u8) -> Profile {
+        let last_image = base.image.clone().unwrap_or_default();
+        let image =
+            self.image.clone().map(|it| it.clone().inheriting(Some(&last_image)).unwrap_or(it));
+        let dump = self.dump.clone().map(|dump| dump.in_edition(edition));
+        let next = self.set_values(Profile {
+            edition,
+            image: image.or(base.image.clone()),
+            with: FurtherImage::inherit(&self.with, &base.with).unwrap_or(self.with.clone()),
+            dump: DumpRules::inherit(dump, base.dump.clone()),
+            ..base.clone()
+        });
+        Profile { bundle: self.bundle.clone().or(base.bundle.clone()), ..next }
+            .with_complete_mechanisms()
+    }
+
     /// Raises the edition to the first that has these inputs and this user.
     #[must_use]
     pub fn with_needed_edition(self) -> Self {

@@ -8,13 +8,11 @@
 //! It is part of the version's hash. A release that does not know it hands it to the shell, which
 //! exits.
 
-use super::profile::Profile;
 use crate::edition;
 use serde::{
     Deserialize as _, Deserializer, Serialize,
     de::{DeserializeOwned, Error as _},
 };
-use std::ops::Deref;
 use thiserror::Error;
 
 const NAME: &str = "quorate-agree/";
@@ -24,44 +22,6 @@ const START: &str = "quorate-agree/1 || exit # ";
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[error("this build does not know the rule `{0}` for programs")]
 pub struct ProfileError(pub(super) String);
-
-/// A version's stored command line, with its profile.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ProgramCommand {
-    /// The bytes that the version's hash covers.
-    text: String,
-    profile: Profile,
-    line_start: usize,
-}
-
-impl ProgramCommand {
-    /// Returns the profile. A command with unknown rules has the default one, and never starts.
-    #[must_use]
-    pub fn profile(&self) -> &Profile {
-        &self.profile
-    }
-
-    /// Returns the command line as the operator wrote it.
-    #[must_use]
-    pub fn line(&self) -> &str {
-        &self.text[self.line_start..]
-    }
-}
-
-impl From<String> for ProgramCommand {
-    fn from(text: String) -> Self {
-        let (profile, line) = split(&text).unwrap_or((Profile::default(), &text));
-        Self { line_start: text.len() - line.len(), profile, text }
-    }
-}
-
-impl Deref for ProgramCommand {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        &self.text
-    }
-}
 
 pub(super) fn split<T: Default + DeserializeOwned>(
     command: &str,
@@ -93,6 +53,7 @@ pub(super) fn known_edition<'de, D: Deserializer<'de>>(json: D) -> Result<u8, D:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Profile;
 
     #[test]
     fn a_preamble_round_trips_and_a_shell_does_not_get_past_it() {
@@ -102,8 +63,8 @@ mod tests {
             stored,
             "quorate-agree/1 || exit # {\"folder\":true,\"contained\":true}\necho a\necho b"
         );
-        let command = ProgramCommand::from(stored.clone());
-        assert_eq!((command.profile(), command.line()), (&rules, "echo a\necho b"));
+        let version = crate::Version::parse(stored.clone()).unwrap();
+        assert_eq!((version.profile(), version.line()), (&rules, "echo a\necho b"));
         assert_eq!(Profile::split(&stored), Ok((rules, "echo a\necho b")));
         assert_eq!(Profile::default().join("run"), "run");
         let output = std::process::Command::new("sh").args(["-c", &stored]).output().unwrap();

@@ -344,12 +344,6 @@ impl Profile {
         preamble::split(command)
     }
 
-    /// Returns the rules of a stored command line. One with unknown rules never starts.
-    #[must_use]
-    pub fn of(command: &str) -> Self {
-        Self::split(command).unwrap_or_default().0
-    }
-
     /// Returns the command line to store.
     #[must_use]
     pub fn join(&self, line: &str) -> String {
@@ -400,7 +394,7 @@ mod tests {
     fn only_known_editions_are_read() {
         let newest = Profile::NEWEST;
         assert_eq!(Profile::of_names(&newest.names()).as_ref(), Ok(&newest));
-        assert_eq!(Profile::of(&newest.join("run")), newest);
+        assert_eq!(Profile::split(&newest.join("run")).unwrap().0, newest);
         let later = Profile { edition: newest.edition + 1, ..newest };
         assert!(Profile::of_names(&later.names()).is_err());
         assert!(Profile::split(&later.join("run")).is_err());

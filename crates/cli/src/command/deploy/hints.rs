@@ -65,6 +65,9 @@ mod tests {
             volatile: ["x-served-by".to_owned()].into(),
             ..Profile::default()
         });
-        assert_eq!(Vec::from_iter(hints.iter().map(|hint| Profile::of(hint))), expected);
+        assert_eq!(
+            Vec::from_iter(hints.iter().map(|hint| Profile::split(hint).unwrap().0)),
+            expected
+        );
     }
 }

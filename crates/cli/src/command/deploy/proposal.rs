@@ -177,7 +177,9 @@ impl Proposal<'_> {
         };
         let hints = hints::ask(&self.target.peers, self.authorities).await;
         // Gateways show only that there are variables.
-        let has_variables = hints.iter().any(|hint| Profile::of(hint).env_file.is_some());
+        let has_variables = hints
+            .iter()
+            .any(|hint| Profile::split(hint).is_ok_and(|(rules, _line)| rules.env_file.is_some()));
         match self.send(endpoint, &NewVersion { hints, ..request.clone() }).await {
             Err(failure) if LACKS_INPUT.contains(&&*failure.code) => Err(failure.hint(
                 "the other members' version has that option, perhaps from an earlier deployment, \

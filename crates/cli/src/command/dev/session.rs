@@ -15,7 +15,7 @@ use crate::{
     setup::{CHECKPOINTS_OPTION, warn_of_ignored},
 };
 use quorate_client::Endpoint;
-use quorate_config::init::ProgramSpec;
+use quorate_config::init::ProgramSetup;
 use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::agreed::AgreedValues;
 use quorate_session::{
@@ -130,7 +130,7 @@ fn gate_options(port: u16, upstream: Database, replicas: u16, folder: &Path) -> 
     }
 }
 
-fn program_spec(dev: &Dev, console: &Console) -> Result<ProgramSpec, Failure> {
+fn program_spec(dev: &Dev, console: &Console) -> Result<ProgramSetup, Failure> {
     let mut spec = dev.program.spec(Some(Path::new(".")))?.unwrap_or_default();
     let others = [
         ("--cometbft", dev.cometbft.is_some()),
@@ -141,12 +141,12 @@ fn program_spec(dev: &Dev, console: &Console) -> Result<ProgramSpec, Failure> {
         "the session tier lacks it",
         console,
     );
-    let ignores_edition = spec.edition.is_some() && dev.session.limits.workers.is_none();
+    let ignores_edition = spec.version.edition.is_some() && dev.session.limits.workers.is_none();
     warn_of_ignored([("--edition", ignores_edition)], "it needs --workers", console);
     if dev.session.limits.workers.is_some() {
         crate::setup::drop_missing_mechanisms(&mut spec, console)?;
-    } else if spec.mechanisms.as_ref().is_some_and(|it| !it.is_empty())
-        || !spec.own_ports.is_empty()
+    } else if matches!(spec.version.rules.mechanisms, quorate_version::Change::Set(_))
+        || !spec.rules().own_ports.is_empty()
     {
         return Err(Failure::usage(
             "dev-session",
@@ -286,7 +286,7 @@ async fn wait_until_started(
 /// Plans the instances. Each gets the gate as its database, and cannot reach the real database or
 /// the other instances' files.
 async fn plan_instances(
-    spec: &ProgramSpec,
+    spec: &ProgramSetup,
     limits: &SessionLimits,
     folder: &Path,
     gate: &Gate,
@@ -334,7 +334,7 @@ async fn plan_instances(
 
 fn print_ready(
     console: &Console,
-    spec: &ProgramSpec,
+    spec: &ProgramSetup,
     folder: &Path,
     address: SocketAddr,
     instances: &[Endpoint],
@@ -356,7 +356,7 @@ fn print_ready(
          audit log  {}\n\
          stop       Ctrl-C",
         instances.len(),
-        spec.run,
+        spec.version.line,
         urls.join(" "),
         folder.display(),
         if folder.join("r0/w0").exists() { "/w*" } else { "" },

@@ -1,65 +1,73 @@
 //! Writes the settings under which two instances agreed as a command.
 
-use quorate_config::init::{FurtherSpec, ImageSpec, ProgramSpec};
+use quorate_config::init::ProgramSetup;
 use quorate_host::CallRules;
-use quorate_version::{DumpRules, ProfileChange, UserRules, quote_for_shell};
+use quorate_image::{Image, VersionChange};
+use quorate_version::{
+    Change, DumpRules, FurtherImage, Profile, ProfileChange, UserRules, quote_for_shell,
+};
 
 /// An option, and its value if it is needed.
 type Setting = (&'static str, Option<String>);
 
 /// Returns the options that take one value, and say nothing about images or files.
-pub(super) fn single_values(spec: &ProgramSpec) -> [Setting; 8] {
-    let mechanisms = spec.mechanisms.as_ref().map(|all| {
+pub(super) fn single_values(spec: &ProgramSetup) -> [Setting; 8] {
+    let rules = spec.rules();
+    let named = &spec.version.rules.mechanisms;
+    let mechanisms = (*named != Change::Keep).then(|| {
+        let all = named.clone().apply(None).unwrap_or_default();
         let names: Vec<_> = all.iter().map(|it| it.name()).collect();
         if names.is_empty() { "none".to_owned() } else { names.join(",") }
     });
     let wait_ms = Some(spec.readiness.wait.as_millis()).filter(|it| *it > 0);
     [
         ("--agree", mechanisms),
-        ("--edition", spec.edition.map(|it| it.to_string())),
+        ("--edition", spec.version.edition.map(|it| it.to_string())),
         ("--ready-output", spec.readiness.output.clone()),
         ("--start-wait-ms", wait_ms.map(|it| it.to_string())),
         ("--start-time", spec.start_timeout_ms.map(|it| (it / 1_000).to_string())),
         ("--call-timeout", spec.call_timeout_ms.map(|it| it.to_string())),
         ("--checkpoint-entries", spec.checkpoint_entries.map(|it| it.to_string())),
-        ("--dump-entries", spec.dump_entries.map(|entries| entries.to_string())),
+        ("--dump-entries", rules.dump.and_then(|dump| Some(dump.entries?.to_string()))),
     ]
 }
 
 /// Returns the options that name the program.
-fn sources(spec: &ProgramSpec) -> [Setting; 8] {
+fn sources(version: &VersionChange, rules: &Profile) -> [Setting; 8] {
     let current = std::env::current_dir().unwrap_or_default();
-    let files =
-        spec.files.as_ref().map(|it| it.strip_prefix(current).unwrap_or(it).display().to_string());
-    let root = spec.root.as_ref().map(|root| root.path.display().to_string());
-    let image =
-        spec.image.as_ref().zip(root.as_ref()).map(|(image, path)| match &image.rules.name {
-            Some(name) => format!("{name}={path}"),
-            None => path.clone(),
-        });
+    let files = version.files.as_ref().map(|it| it.strip_prefix(current).unwrap_or(it));
+    let files = files.map(|it| it.display().to_string());
+    let root = version.root.as_ref().map(|root| root.path.display().to_string());
+    let image = rules.image.as_ref();
+    let named = image.zip(root.as_ref()).map(|(image, path)| match &image.name {
+        Some(name) => format!("{name}={path}"),
+        None => path.clone(),
+    });
     [
-        ("--image", image),
-        ("--run", spec.image.as_ref().map_or(Some(spec.run.clone()), |image| image.run.clone())),
+        ("--image", named),
+        ("--run", if image.is_some() { version.cmd.clone() } else { Some(version.line.clone()) }),
         ("--files", files.map(|it| if it.is_empty() { ".".to_owned() } else { it })),
-        ("--root", if spec.image.is_some() { None } else { root }),
-        (
-            "--service-port",
-            spec.image.as_ref().and_then(|image| Some(image.rules.port?.to_string())),
-        ),
-        ("--user", spec.image.as_ref().and_then(|image| image.rules.user.clone())),
-        ("--env-file", spec.env_file.as_ref().map(|file| file.path.display().to_string())),
-        ("--users", spec.users.as_ref().map(UserRules::to_json)),
+        ("--root", if image.is_some() { None } else { root }),
+        ("--service-port", image.and_then(|image| Some(image.port?.to_string()))),
+        ("--user", image.and_then(|image| image.user.clone())),
+        ("--env-file", version.env_file.as_ref().map(|file| file.path.display().to_string())),
+        ("--users", rules.users.as_ref().map(UserRules::to_json)),
     ]
 }
 
 /// Returns the options of `quorate dev` and `quorate init`, quoted for a shell. Compose files
 /// replace those for images.
-pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
-    let has_options = spec.bundle.is_none();
-    let values = sources(spec).into_iter().filter(|_option| has_options).chain(single_values(spec));
-    let volumes = added_volumes(spec).into_iter().map(|path| ("--volume", Some(path)));
-    let images = volumes.chain(spec.further.iter().flat_map(further_options));
-    let scripts = spec.scripts.iter().map(|(name, script)| match name.as_str() {
+pub(super) fn options(spec: &ProgramSetup, rules: &CallRules) -> String {
+    let (version, profile) = (&spec.version, spec.rules());
+    let has_options = version.bundle.is_none();
+    let values = sources(version, &profile)
+        .into_iter()
+        .filter(|_option| has_options)
+        .chain(single_values(spec));
+    let volumes = added_volumes(version, &profile).into_iter().map(|path| ("--volume", Some(path)));
+    let further = profile.with.iter().filter_map(|it| Some((it, version.further.get(&it.name)?)));
+    let images = volumes.chain(further.flat_map(further_options));
+    let scripts = version.scripts.iter().map(|(name, script)| match name.as_str() {
         DumpRules::OWN => script.source.display().to_string(),
         _ => format!("{name}={}", script.source.display()),
     });
@@ -68,10 +76,10 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
         .chain(images.filter(|_option| has_options))
         .chain(scripts.map(|script| ("--dump", Some(script))))
         .chain(volatile)
-        .chain(spec.own_ports.iter().map(|it| ("--own-port", Some(it.to_string()))))
+        .chain(profile.own_ports.iter().map(|it| ("--own-port", Some(it.to_string()))))
         .chain(spec.read_routes.iter().map(|it| ("--read-route", Some(it.clone()))))
         .filter_map(|(name, value)| Some(format!("{name} {}", quote_for_shell(&value?))));
-    let others = spec
+    let others = profile
         .replace
         .iter()
         .map(ToString::to_string)
@@ -79,7 +87,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
     given.chain(others).collect::<Vec<_>>().join(" ")
 }
 
-fn further_options(FurtherSpec { image, rules }: &FurtherSpec) -> Vec<Setting> {
+fn further_options((rules, image): (&FurtherImage, &Image)) -> Vec<Setting> {
     let named = |option, value: String| (option, Some(format!("{}={value}", rules.name)));
     let mut options = vec![named("--with", image.archive.path.display().to_string())];
     if let Some(words) = &rules.run {
@@ -97,10 +105,12 @@ fn further_options(FurtherSpec { image, rules }: &FurtherSpec) -> Vec<Setting> {
 }
 
 /// Returns the values of `--volume`.
-fn added_volumes(spec: &ProgramSpec) -> Vec<String> {
-    let Some(ImageSpec { image, rules, .. }) = &spec.image else { return Vec::new() };
+fn added_volumes(version: &VersionChange, profile: &Profile) -> Vec<String> {
+    let Some((image, rules)) = version.image.as_ref().zip(profile.image.as_ref()) else {
+        return Vec::new();
+    };
     // Beside a database, an image needs no volume.
-    if rules.volumes.is_empty() && spec.further.is_empty() {
+    if rules.volumes.is_empty() && profile.with.is_empty() {
         return vec![ProfileChange::NONE.to_owned()];
     }
     rules.volumes.difference(&image.declared_volumes(&[])).cloned().collect()

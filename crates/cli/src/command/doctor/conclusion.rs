@@ -50,7 +50,7 @@ fn propose_checkpoints(settings: &mut Settings, are_safe: bool) {
         let interval = spec.checkpoint_entries.unwrap_or(CHECKPOINT_ENTRIES);
         spec.checkpoint_entries = are_safe.then_some(interval);
         if !are_safe {
-            spec.dump_entries = None;
+            spec.version.rules.dump.iter_mut().for_each(|dump| dump.entries = None);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Recognises a database among a program's files, and chooses its built-in dump script.
 
 use super::{instances::Service, settings::Settings};
-use quorate_config::init::ProgramSpec;
+use quorate_config::init::ProgramSetup;
 use quorate_version::{DumpRules, DumpScript, FURTHER_FOLDER};
 use std::{
     fs,
@@ -49,24 +49,24 @@ pub(super) fn add_scripts<'a>(
     add_to(spec, files)
 }
 
-fn add_to<'a>(spec: &mut ProgramSpec, files: impl Iterator<Item = &'a PathBuf>) -> bool {
-    let count = spec.scripts.len();
+fn add_to<'a>(spec: &mut ProgramSetup, files: impl Iterator<Item = &'a PathBuf>) -> bool {
+    let count = spec.version.scripts.len();
     for file in files {
         let found = MARKS.into_iter().find(|(mark, _script)| file.ends_with(mark));
         if let Some(Ok(script)) = found.map(|(_mark, name)| DumpScript::named(Path::new(name))) {
             let owner = owner_of(spec, file).unwrap_or(DumpRules::OWN).to_owned();
-            spec.scripts.entry(owner).or_insert(script);
+            spec.version.scripts.entry(owner).or_insert(script);
         }
     }
-    spec.scripts.len() > count && spec.rules().check().is_ok()
+    spec.version.scripts.len() > count && spec.rules().check().is_ok()
 }
 
 /// Returns the further image that has a file of the state, or `None` for the program's own. Of the
 /// services that may change a volume, the first one has it.
-fn owner_of<'a>(spec: &'a ProgramSpec, file: &Path) -> Option<&'a str> {
+fn owner_of<'a>(spec: &'a ProgramSetup, file: &Path) -> Option<&'a str> {
     let file = file.strip_prefix("work").ok()?;
-    let mut names = spec.further.iter().map(|further| further.rules.name.as_str());
-    let Some(bundle) = &spec.bundle else {
+    let mut names = spec.version.further.keys().map(String::as_str);
+    let Some(bundle) = &spec.version.bundle else {
         return names.find(|name| file.starts_with(Path::new(FURTHER_FOLDER).join(name)));
     };
     let mut lasting = bundle.contents().services.iter().filter(|service| !service.job);
@@ -87,17 +87,19 @@ mod tests {
             fs::write(home.path().join(file), "").unwrap();
             let marks = find_marks(home.path());
             assert_eq!(note_on(&marks).is_some(), is_mysql);
-            assert_eq!(add_to(&mut ProgramSpec::default(), marks.iter()), !is_mysql);
+            assert_eq!(add_to(&mut ProgramSetup::default(), marks.iter()), !is_mysql);
         }
     }
 
     #[test]
     fn a_database_gets_its_script_once_and_only_in_edition_4() {
         let files = ["work/shop.db", "work/var/lib/mysql/ibdata1"].map(PathBuf::from);
-        let mut spec = ProgramSpec::default();
+        let mut spec = ProgramSetup::default();
         assert!(!add_to(&mut spec, files[..1].iter()));
         assert!(add_to(&mut spec, files.iter()) && !add_to(&mut spec, files.iter()));
-        assert_eq!(spec.scripts[DumpRules::OWN].source, Path::new("mariadb"));
-        assert!(!add_to(&mut ProgramSpec { edition: Some(3), ..Default::default() }, files.iter()));
+        assert_eq!(spec.version.scripts[DumpRules::OWN].source, Path::new("mariadb"));
+        let mut old = ProgramSetup::default();
+        old.version.edition = Some(3);
+        assert!(!add_to(&mut old, files.iter()));
     }
 }

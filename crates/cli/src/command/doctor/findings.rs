@@ -2,7 +2,7 @@
 
 use super::{command_line, settings::Settings};
 use quorate_compose::{Error, Finding, Findings, FindingsFile};
-use quorate_config::init::ProgramSpec;
+use quorate_config::init::ProgramSetup;
 use quorate_version::DumpRules;
 
 /// Writes the settings that the doctor has `ended` with.
@@ -18,7 +18,7 @@ pub(super) fn write(
 
 fn keys_of(settings: &Settings) -> Findings {
     let Some(spec) = settings.spec() else { return Findings::new() };
-    let mut keys = Findings::new();
+    let (mut keys, profile) = (Findings::new(), spec.rules());
     let mut add = |service: Option<&String>, key: &str, finding| {
         keys.insert((service.cloned(), key.trim_start_matches("--").to_owned()), finding);
     };
@@ -30,18 +30,19 @@ fn keys_of(settings: &Settings) -> Findings {
     add(None, "volatile-field", words(&settings.rules.volatile));
     add(None, "read-route", words(&spec.read_routes));
     for (key, is_json) in [("replace-text", false), ("replace-json", true)] {
-        let rules = spec.replace.iter().filter_map(|rule| {
+        let rules = profile.replace.iter().filter_map(|rule| {
             let pattern = if is_json { &rule.json } else { &rule.text };
             Some(vec![rule.route.clone(), pattern.clone()?, rule.with.clone()])
         });
         add(None, key, Finding::Many(rules.collect()));
     }
-    let program = spec.image.as_ref().and_then(|image| image.rules.name.as_ref());
-    for (name, script) in spec.scripts.iter().filter(|(_name, script)| script.is_built_in()) {
+    let program = profile.image.as_ref().and_then(|image| image.name.as_ref());
+    for (name, script) in spec.version.scripts.iter().filter(|(_name, script)| script.is_built_in())
+    {
         let service = if name == DumpRules::OWN { program } else { Some(name) };
         add(service, "dump", Finding::One(script.source.display().to_string()));
     }
-    for further in spec.further.iter().map(|further| &further.rules) {
+    for further in &profile.with {
         let ports = Vec::from_iter(further.ports.iter().flatten().map(u16::to_string));
         if !ports.is_empty() {
             add(Some(&further.name), "service-port", Finding::One(ports.join(",")));
@@ -50,8 +51,9 @@ fn keys_of(settings: &Settings) -> Findings {
     keys
 }
 
-fn added_volumes((started, ended): (&ProgramSpec, &ProgramSpec)) -> Findings {
-    let Some((before, after)) = started.bundle.as_ref().zip(ended.bundle.as_ref()) else {
+fn added_volumes((started, ended): (&ProgramSetup, &ProgramSetup)) -> Findings {
+    let Some((before, after)) = started.version.bundle.as_ref().zip(ended.version.bundle.as_ref())
+    else {
         return Findings::new();
     };
     let services = before.contents().services.iter().zip(&after.contents().services);

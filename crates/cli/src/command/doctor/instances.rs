@@ -15,19 +15,19 @@ use crate::{
 use quorate_client::Endpoint;
 use quorate_config::{
     InstanceTable,
-    init::{PROGRAM_CALL_TIMEOUT_MS, ProgramSpec},
+    init::{PROGRAM_CALL_TIMEOUT_MS, ProgramSetup},
 };
 use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules, ServiceInstance,
     agreed::{AgreedValues, ProgramSecret, read_program_secret, save_program_secret},
-    program::{FurtherInputs, InstanceAddress, Program as ManagedProgram, ProgramPlan},
+    program::{InstanceAddress, Program as ManagedProgram, ProgramPlan},
 };
 use quorate_proof::Coverage;
 use quorate_sandbox::{Port, SandboxExceptions};
 use quorate_system::{Child, Restart, clock::wall_clock};
 use quorate_types::{Call, Digest, UnixMillis};
-use quorate_version::{Mechanism, parse_digest};
+use quorate_version::{Inputs, Mechanism, Version, parse_digest};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -85,7 +85,7 @@ pub(super) enum Service {
     /// A shell command that contains `{port}`.
     Shell(String),
     /// A program that starts the way a replica starts it (`--run`).
-    Managed(Box<ProgramSpec>),
+    Managed(Box<ProgramSetup>),
     /// The URL of instances that already run. It contains `{i}`.
     Running(String),
 }
@@ -294,7 +294,7 @@ impl Launcher {
     /// Returns the plan by which the replica with this number would run the program.
     pub(super) fn plan(
         &self,
-        spec: &ProgramSpec,
+        spec: &ProgramSetup,
         number: usize,
         settings: &Settings,
     ) -> ProgramPlan {
@@ -303,31 +303,28 @@ impl Launcher {
             !["GOMAXPROCS", "HOSTNAME"].contains(&it.0) || spec.rules().mechanisms.is_empty()
         });
         // These files are not stored, so the working copy links to their large folders.
-        let open = if spec.root.is_some() && spec.image.is_none() {
-            Vec::from_iter(spec.files.clone())
-        } else {
-            Vec::new()
+        let asked = &spec.version;
+        let is_flat = asked.root.is_some() && asked.image.is_none();
+        let open = Vec::from_iter(asked.files.clone().filter(|_| is_flat));
+        let images = asked.further.iter().map(|(name, it)| (name.clone(), it.archive.path.clone()));
+        let scripts = asked.scripts.values().filter(|script| !script.is_built_in());
+        let mut version = Version::new(spec.rules(), &asked.line);
+        version.files.clone_from(&asked.files);
+        version.inputs = Inputs {
+            root: asked.root.as_ref().map(|root| root.path.clone()),
+            images: images.collect(),
+            env_file: asked.env_file.as_ref().map(|file| file.path.clone()),
+            bundle: asked.bundle.as_ref().map(|bundle| {
+                let path = self.dir.join(format!("{}.bundle", bundle.hash()));
+                // The start reports a file that is missing.
+                let _ = bundle.write(&path);
+                path
+            }),
+            scripts: scripts.map(|script| script.source.clone()).collect(),
         };
-        let images = spec.further.iter();
-        let images = images.map(|spec| (spec.rules.name.clone(), spec.image.archive.path.clone()));
-        let scripts = spec.scripts.values().filter(|script| !script.is_built_in());
-        let bundle = spec.bundle.as_ref().map(|bundle| {
-            let path = self.dir.join(format!("{}.bundle", bundle.hash()));
-            // The start reports a file that is missing.
-            let _ = bundle.write(&path);
-            path
-        });
         ProgramPlan {
-            command: spec.rules().join(&spec.run).into(),
+            version,
             number: u16::try_from(number).unwrap_or(u16::MAX),
-            files: spec.files.clone(),
-            root: spec.root.as_ref().map(|root| root.path.clone()),
-            env_file: spec.env_file.as_ref().map(|file| file.path.clone()),
-            further: FurtherInputs {
-                images: images.collect(),
-                scripts: Vec::from_iter(scripts.map(|script| script.source.clone())),
-                bundle,
-            },
             inherits: None,
             system: None,
             saving: Default::default(),

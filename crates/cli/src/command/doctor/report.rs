@@ -6,7 +6,7 @@ use super::{
     durations,
     settings::Settings,
 };
-use quorate_config::init::ProgramSpec;
+use quorate_config::init::ProgramSetup;
 use quorate_host::CallRules;
 use quorate_types::Request;
 use quorate_version::{BodyRule, BodyRules, Mechanism};
@@ -211,8 +211,8 @@ impl Report {
     }
 
     /// Adds the rules for responses that may remove the findings. Returns whether any is new.
-    pub(super) fn amend(&self, spec: &mut ProgramSpec, rules: &mut CallRules) -> bool {
-        let mut replace = spec.replace.clone();
+    pub(super) fn amend(&self, spec: &mut ProgramSetup, rules: &mut CallRules) -> bool {
+        let mut replace = spec.rules().replace;
         self.body_rules.iter().for_each(|it| durations::add(it.clone(), &mut replace));
         if self.has_other_status() || BodyRules::new(&replace).is_err() {
             return false;
@@ -220,7 +220,7 @@ impl Report {
         let before = (spec.rules(), rules.canonical_json, rules.volatile.len());
         rules.canonical_json |= self.canonical_json;
         rules.volatile.extend(self.volatile_headers.iter().cloned());
-        spec.replace = replace;
+        spec.version.rules.replace = quorate_version::Change::Set(replace);
         before != (spec.rules(), rules.canonical_json, rules.volatile.len())
     }
 

@@ -1,15 +1,14 @@
 //! The settings under which the doctor runs a service, and those that follow from watching it.
 
 use super::{command_line, compare::CallResult, instances::Service};
-use quorate_config::{
-    InstanceTable,
-    init::{ImageSpec, ProgramSpec},
-};
+use quorate_config::{InstanceTable, init::ProgramSetup};
 use quorate_gateway::ProgramWarning;
 use quorate_host::{CallRules, program::machine};
-use quorate_image::Image;
+use quorate_image::{Image, VersionChange};
 use quorate_sandbox::{MissingPorts, Notice, NoticeBoard};
-use quorate_version::{Bundle, FurtherImage, Mechanism, Profile};
+use quorate_version::{
+    Bundle, Change, FurtherImage, ImageRules, Mechanism, Profile, ProfileChange,
+};
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 /// How much longer than here a program may take when four instances share a busy machine.
@@ -42,7 +41,7 @@ pub(super) struct Observations {
 
 impl Settings {
     /// Returns the program, if replicas would start it themselves.
-    pub(super) fn spec(&self) -> Option<&ProgramSpec> {
+    pub(super) fn spec(&self) -> Option<&ProgramSetup> {
         match &self.service {
             Service::Managed(spec) => Some(spec),
             _ => None,
@@ -95,13 +94,8 @@ impl Settings {
         if new.is_empty() || !present.contains(&Mechanism::Trace) {
             return false;
         }
-        let before = spec.mechanisms.replace(&present | &new);
         // An older edition lacks some.
-        let fits = spec.rules().check().is_ok();
-        if !fits {
-            spec.mechanisms = before;
-        }
-        fits
+        try_change(spec, |rules| rules.mechanisms = Change::Set(&present | &new))
     }
 
     /// Lets the program finish its start after it listens. Returns whether that is new.
@@ -121,20 +115,22 @@ impl Settings {
         let warnings = self.warnings().len();
         let Service::Managed(spec) = &mut self.service else { return false };
         for notice in self.notices.all() {
-            if let Notice::OwnPort(port) = notice
-                && spec.own_ports.insert(port)
-                && spec.rules().check().is_err()
-            {
-                spec.own_ports.remove(&port);
-            }
-            if let Notice::PortsClosed(missing) = &notice {
-                adopt_ports(spec, missing);
-            }
-            match (notice, &mut spec.image) {
-                (Notice::WritesOutside(folder), _) if spec.bundle.is_some() => {
-                    spec.bundle = with_volume(spec, &folder).or(spec.bundle.take());
+            match notice {
+                Notice::OwnPort(port) => {
+                    let ports = &spec.rules().own_ports | &[port].into();
+                    try_change(spec, |rules| rules.own_ports = Change::Set(ports));
                 }
-                (Notice::WritesOutside(folder), Some(image)) => add_volume(image, folder),
+                Notice::PortsClosed(missing) if !missing.open.is_empty() => {
+                    try_change(spec, |rules| {
+                        FurtherImage::named_in(&mut rules.with, &missing.image).ports =
+                            Some(missing.open);
+                    });
+                }
+                Notice::WritesOutside(folder) if spec.version.bundle.is_some() => {
+                    let version = &mut spec.version;
+                    version.bundle = with_volume(version, &folder).or(version.bundle.take());
+                }
+                Notice::WritesOutside(folder) => add_volume(spec, folder),
                 _ => {}
             }
         }
@@ -166,14 +162,14 @@ impl Settings {
     pub(super) fn warnings(&self) -> Vec<ProgramWarning> {
         let is_own = |notice: &Notice| match (notice, self.spec()) {
             (Notice::OutsideCall(to), Some(spec)) => {
-                to.ip().is_loopback() && spec.own_ports.contains(&to.port())
+                to.ip().is_loopback() && spec.rules().own_ports.contains(&to.port())
             }
             (Notice::PortsClosed(missing), Some(spec)) => {
-                spec.further.iter().any(|further| has_adopted(&further.rules, missing))
+                spec.rules().with.iter().any(|further| has_adopted(further, missing))
             }
             (Notice::WritesOutside(folder), Some(spec)) => {
-                spec.image.as_ref().is_some_and(|image| is_in_volume(image, folder))
-                    || find_service(spec, folder)
+                spec.rules().image.is_some_and(|image| is_in_volume(&image, folder))
+                    || find_service(&spec.version, folder)
                         .is_some_and(|(service, _image, path)| service.keeps(path))
             }
             _ => false,
@@ -198,67 +194,61 @@ fn has_adopted(image: &FurtherImage, missing: &MissingPorts) -> bool {
     image.name == missing.image && image.ports.as_ref() == Some(&missing.open)
 }
 
-/// Names the ports that a further image has really opened, if they can be named.
-fn adopt_ports(spec: &mut ProgramSpec, missing: &MissingPorts) {
-    let mut adopting = spec.clone();
-    for further in adopting.further.iter_mut().filter(|it| it.rules.name == missing.image) {
-        further.rules.ports = Some(missing.open.clone());
+/// Changes a program's rules, unless they would not fit together. Returns whether it has.
+fn try_change(spec: &mut ProgramSetup, change: impl FnOnce(&mut ProfileChange)) -> bool {
+    let before = spec.version.rules.clone();
+    change(&mut spec.version.rules);
+    let fits = spec.rules().check().is_ok();
+    if !fits {
+        spec.version.rules = before;
     }
-    if adopting.rules().check().is_ok() {
-        *spec = adopting;
-    }
+    fits
 }
 
 /// Returns the service, its image and the path that a notice names as `PATH` or `NAME=PATH`.
 fn find_service<'a>(
-    spec: &'a ProgramSpec,
+    version: &'a VersionChange,
     folder: &'a str,
 ) -> Option<(&'a quorate_version::Service, &'a Image, &'a str)> {
     let (name, image, path) = match folder.split_once("=/").filter(|_| !folder.starts_with('/')) {
-        Some((name, _path)) => {
-            let further = spec.further.iter().find(|further| further.rules.name == name)?;
-            (name, &further.image, &folder[name.len() + 1..])
-        }
-        None => {
-            let own = spec.image.as_ref()?;
-            (own.rules.name.as_deref()?, &own.image, folder)
-        }
+        Some((name, _path)) => (name, version.further.get(name)?, &folder[name.len() + 1..]),
+        None => (version.rules.image.as_ref()?.name.as_deref()?, version.image.as_ref()?, folder),
     };
-    Some((spec.bundle.as_ref()?.service(name)?, image, path))
+    Some((version.bundle.as_ref()?.service(name)?, image, path))
 }
 
 /// Like [`add_volume`], for a service. Returns the new bundle.
-fn with_volume(spec: &ProgramSpec, folder: &str) -> Option<Bundle> {
-    let (service, image, path) = find_service(spec, folder)?;
+fn with_volume(version: &VersionChange, folder: &str) -> Option<Bundle> {
+    let (service, image, path) = find_service(version, folder)?;
     let mut running = image.clone();
     running.config = running.config.with(Some(service));
     if service.keeps(path) || running.may_have_code_in(path) {
         return None;
     }
-    let mut contents = spec.bundle.as_ref()?.contents().clone();
+    let mut contents = version.bundle.as_ref()?.contents().clone();
     let changed = contents.services.iter_mut().find(|it| it.name == service.name)?;
     changed.add_volume(path);
     let bundle = Bundle::new(contents).ok()?;
     image.check_service(&bundle, bundle.service(&service.name)?).is_ok().then_some(bundle)
 }
 
-fn is_in_volume(spec: &ImageSpec, folder: &str) -> bool {
-    spec.rules.volumes.iter().any(|volume| Path::new(folder).starts_with(volume))
+fn is_in_volume(image: &ImageRules, folder: &str) -> bool {
+    image.volumes.iter().any(|volume| Path::new(folder).starts_with(volume))
 }
 
 /// Makes a folder a volume, if it can be one. A volume with the code would hide every update.
-fn add_volume(spec: &mut ImageSpec, folder: String) {
+fn add_volume(spec: &mut ProgramSetup, folder: String) {
+    let Some((image, mut rules)) = spec.version.image.as_ref().zip(spec.rules().image) else {
+        return;
+    };
     // That of a further image begins with its name.
-    if !folder.starts_with('/')
-        || is_in_volume(spec, &folder)
-        || spec.image.may_have_code_in(&folder)
+    if !folder.starts_with('/') || is_in_volume(&rules, &folder) || image.may_have_code_in(&folder)
     {
         return;
     }
-    let mut rules = spec.rules.clone();
     rules.volumes.insert(folder);
-    if spec.image.check(&rules).is_ok() {
-        spec.rules = rules;
+    if image.check(&rules).is_ok() {
+        spec.version.rules.image = Some(rules);
     }
 }
 
@@ -281,9 +271,7 @@ mod tests {
         let fitted = |is_given: bool, start_ms, call_ms| {
             let mut settings = Settings {
                 named_files: None,
-                service: Service::Managed(
-                    ProgramSpec { run: "x".into(), ..ProgramSpec::default() }.into(),
-                ),
+                service: Service::Managed(ProgramSetup::of_line("x").into()),
                 rules: default_rules(true),
                 given_start_timeout: is_given.then_some(START_WAIT),
                 is_call_timeout_given: is_given,

@@ -14,7 +14,7 @@ use crate::{
         workers::Workers,
     },
 };
-use quorate_config::init::ProgramSpec;
+use quorate_config::init::ProgramSetup;
 use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::agreed::AgreedValues;
 use quorate_session::{
@@ -22,7 +22,7 @@ use quorate_session::{
     saved::SavedExchange,
 };
 use quorate_system::clock::wall_clock;
-use quorate_version::Mechanism;
+use quorate_version::{Change, Mechanism};
 use serde_json::json;
 use std::{
     fs,
@@ -219,18 +219,14 @@ impl SealedArguments {
         let files = crate::setup::program_folder(self.files.as_deref(), Some(Path::new(".")))?
             .unwrap_or_default();
         let keys = keys.canonicalize().map_err(|error| Failure::file(keys, &error))?;
-        let mechanisms = self
-            .agree
-            .as_ref()
-            .map(|it| it.iter().filter_map(|it| Mechanism::from_name(it)).collect());
-        let spec = ProgramSpec {
-            run: run.to_owned(),
-            files: Some(files),
-            mechanisms,
-            own_ports: self.own_port.iter().copied().collect(),
-            start_timeout_ms: self.start_time.map(|seconds| seconds * 1_000),
-            ..ProgramSpec::default()
-        };
+        let mut spec = ProgramSetup::of_line(run);
+        spec.start_timeout_ms = self.start_time.map(|seconds| seconds * 1_000);
+        spec.version.files = Some(files);
+        spec.version.rules.own_ports = Change::Set(self.own_port.iter().copied().collect());
+        if let Some(names) = &self.agree {
+            let named = names.iter().filter_map(|name| Mechanism::from_name(name));
+            spec.version.rules.mechanisms = Change::Set(named.collect());
+        }
         spec.rules().check().map_err(|reason| Failure::usage("program-options", reason))?;
         let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
         let blocked = Blocked { keys: vec![keys], ..Blocked::default() };

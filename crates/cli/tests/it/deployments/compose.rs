@@ -52,7 +52,7 @@ services:
 volumes: {media: {}, log: {}}
 "#;
 
-pub(super) fn user_with_image() -> Option<User> {
+pub(crate) fn user_with_image() -> Option<User> {
     if !crate::machine::require(&[Mechanism::Trace, Mechanism::Namespaces]) {
         return None;
     }

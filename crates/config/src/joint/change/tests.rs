@@ -10,7 +10,7 @@ mod valid;
 use super::*;
 use crate::{
     config::DestinationTables,
-    init::{ClusterPlan, ProgramSpec},
+    init::{ClusterPlan, ProgramSetup},
     joint::{
         NewMember, join, new_member, new_sequencer,
         tests::{Organisations, program},
@@ -71,7 +71,7 @@ impl Cluster {
 
     fn with_program(members: usize, checkpoint_entries: Option<u64>) -> Self {
         Self::with(&vec![""; members], |plan| {
-            plan.program = Some(ProgramSpec { checkpoint_entries, ..program("shop {port}") });
+            plan.program = Some(ProgramSetup { checkpoint_entries, ..program("shop {port}") });
         })
     }
 

@@ -29,7 +29,7 @@ use crate::{
     program::{ProgramError, ProgramPlan, versions::image::carried::WorkerFiles},
 };
 use quorate_sandbox::{MissingPorts, Notice, messages::GuardMessage, sandbox::stop::Stopped};
-use quorate_version::{FilesError, Readiness, layout};
+use quorate_version::{FilesError, Readiness, Version, layout};
 use std::{future::poll_fn, task::Poll, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -41,11 +41,11 @@ const MAY_BE_JOB: &str = "(if this service is meant to exit, give it `x-quorate:
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 impl ProgramPlan {
-    /// Returns the plan of a further image, which has this command line as a version of its own.
-    pub(super) fn of_further(&self, name: &str, command: String) -> Self {
+    /// Returns the plan of a further image, which runs as a version of its own.
+    pub(super) fn of_further(&self, name: &str, version: Version) -> Self {
         let own_values = |agreed| AgreedValues { image: Some(name.to_owned()), ..agreed };
         Self {
-            command: command.into(),
+            version: version.with_files_of(&self.version),
             home: layout::further(&self.home).join(name),
             closed: [&self.closed[..], std::slice::from_ref(&self.home)].concat(),
             agreed: self.agreed.clone().map(own_values),

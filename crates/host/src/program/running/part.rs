@@ -113,8 +113,8 @@ impl Part {
             variables,
             task: None,
         };
-        let part_of = |FurtherStart { name, command, image, ports }| Self {
-            plan: plan.of_further(&name, command),
+        let part_of = |FurtherStart { name, version, image, ports }| Self {
+            plan: plan.of_further(&name, version),
             has_named_ports: plan
                 .rules()
                 .with
@@ -257,7 +257,7 @@ impl Part {
             image.fill_volumes(
                 &plan.home,
                 plan.start_time(),
-                last_files != plan.files.as_deref(),
+                last_files != plan.version.files.as_deref(),
             )?;
         }
         if let Some(worker) = self.worker_files() {

@@ -149,7 +149,7 @@ mod tests {
         let target = replica(3);
         checkpoint(&source, 9, "tea");
         let states = &target.states;
-        states.start_point(&target.plan).unwrap();
+        states.start_point(&target.plan.version).unwrap();
         let state = fetch(&source.states, states);
         assert_eq!(
             (states.adopt_fetched(&state), states.set_damaged_states_aside()),

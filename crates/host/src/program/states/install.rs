@@ -20,17 +20,17 @@ use std::{fs, io, path::Path, time::SystemTime};
 impl ProgramPlan {
     /// Recreates the program's folder, and gives its files this modification time.
     pub(crate) fn create_folder(&self, time: Option<SystemTime>) -> Result<(), FilesError> {
-        if let Some(files) = self.files.as_ref()
+        if let Some(files) = self.version.files.as_ref()
             && self.rules().contained
         {
             linked::relink(files).map_err(FilesError::at(files))?;
         }
-        match (&self.inherits, &self.files) {
+        match (&self.inherits, &self.version.files) {
             (Some(inherits), Some(files)) => {
                 inherits.install(&self.home, files, time, self.rules())
             }
             _ => {
-                files::recreate(&self.home, self.files.as_deref(), time)?;
+                files::recreate(&self.home, self.version.files.as_deref(), time)?;
                 if self.rules().behaviour().preserves_folder {
                     folder::normalise(&self.home, None, time, self.rules().behaviour())
                         .map_err(FilesError::at(&self.home))?;

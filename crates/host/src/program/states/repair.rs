@@ -99,7 +99,7 @@ mod tests {
             }
             let states = &target.states;
             let home = &target.plan.home;
-            let start = states.start_point(&target.plan).unwrap();
+            let start = states.start_point(&target.plan.version).unwrap();
             states.plan(&start, &target.plan).unwrap().create_folder(None).unwrap();
             assert!(!states.has_discarded(&start));
             let state = fetch(&source.states, states);

@@ -171,7 +171,7 @@ impl ScratchFiles {
     /// Returns the room that the files of a start take.
     pub(crate) fn bytes_of(plan: &ProgramPlan) -> u64 {
         let kept = plan.inherits.as_ref().map(|inherits| &inherits.kept);
-        kept.or(plan.files.as_ref()).map_or(0, |folder| files::bytes_in(folder))
+        kept.or(plan.version.files.as_ref()).map_or(0, |folder| files::bytes_in(folder))
     }
 }
 

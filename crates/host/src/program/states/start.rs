@@ -11,7 +11,7 @@ use crate::program::{ProgramPlan, plan::InheritedFiles};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
-use quorate_version::{FilesError, Profile, layout};
+use quorate_version::{FilesError, Profile, Version, layout};
 use std::{
     collections::BTreeSet,
     io::{self, Cursor},
@@ -96,21 +96,25 @@ impl KeptState {
 
 impl KeptStates {
     /// Returns the version that the configuration names, as far as it may still change.
-    pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
-        self.versions().choose_first(plan, || self.has_kept_state())
+    pub fn first_version(&self, configured: &Version) -> Result<Digest, FilesError> {
+        self.versions().choose_first(configured, || self.has_kept_state())
     }
 
     /// Returns the point from which the instance starts: the newest kept state, or else genesis
     /// with the version that the configuration names.
-    pub(crate) fn start_point(&self, plan: &ProgramPlan) -> Result<StartPoint, FilesError> {
+    pub(crate) fn start_point(&self, configured: &Version) -> Result<StartPoint, FilesError> {
         let Some((manifest, folder)) = self.newest() else {
-            return self.first_version(plan).map(StartPoint::genesis);
+            return self.first_version(configured).map(StartPoint::genesis);
         };
         let Manifest { next, time, version, .. } = manifest;
         if !self.versions().is_complete(&version) {
             // After a lost disk, the configuration may name the missing version.
-            self.first_version(plan)?;
+            self.first_version(configured)?;
             self.versions().derive(&version)?;
+        }
+        if self.versions().contains(&version) {
+            // One of a later release must not pass for a missing one.
+            self.versions().check_rules(&version)?;
         }
         let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
         let kept = Some(KeptState { position, ..KeptState::of(folder, &manifest) });
@@ -142,10 +146,10 @@ impl KeptStates {
     pub(crate) fn refresh_start_point(
         &self,
         previous: Option<StartPoint>,
-        plan: &ProgramPlan,
+        configured: &Version,
     ) -> Result<StartPoint, FilesError> {
         let current = previous.filter(|start| start.kept.is_some() && self.is_newest(start));
-        current.map_or_else(|| self.start_point(plan), Ok)
+        current.map_or_else(|| self.start_point(configured), Ok)
     }
 
     /// Returns whether no state was kept or adopted since this point was read.

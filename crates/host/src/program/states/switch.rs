@@ -10,14 +10,14 @@ use super::{
     retire::lock_folder,
     stamps::HashCache,
 };
-use crate::program::files;
+use crate::program::{files, versions::read_version};
 use quorate_system::{
     files::{make_folder, rename},
     locked,
 };
 use quorate_types::{Digest, Index, UnixMillis};
 use quorate_version::{
-    FilesError, Profile,
+    FilesError,
     layout::{self, ROOTS},
 };
 use std::{
@@ -193,7 +193,7 @@ impl KeptStates {
         start: &StartPoint,
     ) -> io::Result<()> {
         let version = self.versions().folder(&start.version);
-        let rules = Profile::of(&fs::read_to_string(version.join("line"))?);
+        let rules = read_version(&version)?.profile().clone();
         let behaviour = rules.behaviour();
         if !behaviour.preserves_folder {
             return Ok(());

@@ -6,7 +6,7 @@ use crate::program::{
 };
 use quorate_types::UnixMillis;
 use quorate_version::{
-    Profile,
+    Profile, Version,
     layout::{self, PYTHON_CACHE},
 };
 use std::{
@@ -23,13 +23,11 @@ const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
 /// Returns the plan of a program whose files and data are in this folder.
 fn plan_in(folder: &Path) -> ProgramPlan {
+    let mut version = Version::new(Profile::default(), "run");
+    version.files = Some(folder.join("shop"));
     ProgramPlan {
-        command: "run".to_owned().into(),
+        version,
         number: 0,
-        files: Some(folder.join("shop")),
-        root: None,
-        env_file: None,
-        further: Default::default(),
         inherits: None,
         system: None,
         saving: Default::default(),
@@ -67,6 +65,11 @@ impl Fixture {
         fixture
     }
 
+    /// Gives the configured version this stored text.
+    pub(crate) fn set_text(&mut self, text: String) {
+        self.plan.version = Version::parse(text).unwrap().with_files_of(&self.plan.version);
+    }
+
     pub(crate) fn write(&self, files: &[(&str, &str)]) {
         for (name, text) in files {
             fs::write(self.folder.path().join("shop").join(name), text).unwrap();
@@ -75,15 +78,15 @@ impl Fixture {
 
     /// Adds the source folder's current files as a version.
     pub(crate) fn add(&self, line: &str) -> Digest {
-        self.states.versions().add(line, self.plan.files.as_deref()).unwrap().0
+        self.states.versions().add(line, self.plan.version.files.as_deref()).unwrap().0
     }
 
     /// Prepares the program's folder for a start. Returns the start point and the command line.
     fn start(&self) -> (StartPoint, String) {
-        let base = self.states.start_point(&self.plan).unwrap();
+        let base = self.states.start_point(&self.plan.version).unwrap();
         let plan = self.states.plan(&base, &self.plan).unwrap();
         plan.create_folder(None).unwrap();
-        (base, plan.command.to_string())
+        (base, plan.version.text().to_owned())
     }
 
     /// Returns the name and the text of each file in the working directory.
@@ -273,13 +276,13 @@ pub(super) fn kept(states: &KeptStates) -> (u64, String) {
 /// A replica with a program of some edition.
 pub(super) fn replica(edition: u8) -> Fixture {
     let mut fixture = Fixture::new(&[("app", "1")]);
-    fixture.plan.command = Profile { edition, ..Profile::NEWEST }.join("run").into();
+    fixture.set_text(Profile { edition, ..Profile::NEWEST }.join("run"));
     fixture
 }
 
 /// Lets its program write some data, and keeps and hashes that.
 pub(super) fn checkpoint(Fixture { states, plan, .. }: &Fixture, next: u64, text: &str) {
-    let start = states.start_point(plan).unwrap();
+    let start = states.start_point(&plan.version).unwrap();
     states.plan(&start, plan).unwrap().create_folder(None).unwrap();
     fs::write(layout::work(&plan.home).join("shop.db"), text).unwrap();
     let state = NextState {

@@ -3,7 +3,7 @@
 use super::{ProgramVersions, hash_files, hash_version};
 use quorate_types::Digest;
 use quorate_version::{FilesError, Profile};
-use std::{fs, io};
+use std::io;
 
 /// The values of [`Profile::again`].
 pub(super) const AGAIN: [Option<bool>; 3] = [None, Some(true), Some(false)];
@@ -23,14 +23,13 @@ impl ProgramVersions {
         vary: impl FnOnce(&Profile) -> Vec<Profile>,
     ) -> io::Result<Vec<(Digest, String)>> {
         let folder = self.folder(version);
-        let command = fs::read_to_string(folder.join("line"))?;
+        let stored = super::read_version(&folder)?;
         let files = folder.join("files");
-        let (rules, line) = Profile::split(&command).map_err(io::Error::other)?;
-        let listed = hash_files(&rules, &files, &files)?;
-        if hash_version(&command, &listed)? != *version {
+        let listed = hash_files(stored.profile(), &files, &files)?;
+        if hash_version(stored.text(), &listed)? != *version {
             return Err(io::Error::other("the version's files changed after its deployment"));
         }
-        let commands = vary(&rules).into_iter().map(|rules| rules.join(line));
+        let commands = vary(stored.profile()).into_iter().map(|rules| rules.join(stored.line()));
         commands.map(|command| Ok((hash_version(&command, &listed)?, command))).collect()
     }
 
@@ -95,6 +94,7 @@ impl ProgramVersions {
 mod tests {
     use super::*;
     use crate::program::states::tests::Fixture;
+    use std::fs;
 
     #[test]
     fn two_copies_take_turns_and_every_replica_can_derive_them() {
@@ -117,7 +117,7 @@ mod tests {
             );
             for Fixture { states, plan, .. } in [&peer, &empty] {
                 let deployed =
-                    states.versions().add_deployed("run", plan.files.as_deref(), &[second]);
+                    states.versions().add_deployed("run", plan.version.files.as_deref(), &[second]);
                 assert_eq!(deployed.unwrap().0, second, "the same files propose nothing");
             }
         }

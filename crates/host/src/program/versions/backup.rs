@@ -106,7 +106,7 @@ pub(super) fn copy_own_parts(from: &Path, to: &Path) -> io::Result<()> {
 
 pub(super) fn check_hash(folder: &Path, version: &Digest) -> io::Result<()> {
     let files = folder.join("files");
-    match version_digest(&fs::read_to_string(folder.join("line"))?, &files, &files)? == *version {
+    match version_digest(&super::read_version(folder)?, &files, &files)? == *version {
         true => Ok(()),
         false => Err(io::Error::other("the version's files changed after its deployment")),
     }

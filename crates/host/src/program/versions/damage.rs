@@ -27,7 +27,7 @@ impl ProgramVersions {
             Ok(hash_version(&command, &hash_files(rules, &files, &files)?)? == *version)
         };
         // A later release may have stored it, with rules that this one cannot read.
-        Ok(matches(&Profile::of(&command))? || matches(&Profile::NEWEST)?)
+        Ok(matches(&Profile::split(&command).unwrap_or_default().0)? || matches(&Profile::NEWEST)?)
     }
 
     /// Makes the next start of a version unpack its roots again.

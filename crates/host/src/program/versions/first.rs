@@ -8,7 +8,7 @@ use crate::program::{
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_system::files::{make_folder, write};
 use quorate_types::{Digest, Wire as _};
-use quorate_version::{FilesError, Profile};
+use quorate_version::{FilesError, Version};
 use std::{fs, io, path::Path};
 
 const FILES_HASH_FILE: &str = "files-hash";
@@ -28,18 +28,22 @@ pub struct VersionHashes {
 
 impl VersionHashes {
     /// Hashes a version without storing it. The files are copied into the empty folder `scratch`.
-    pub fn of(command: &str, files: Option<&Path>, scratch: &Path) -> Result<Self, FilesError> {
+    pub fn of(version: &Version, scratch: &Path) -> Result<Self, FilesError> {
+        let files = version.files.as_deref();
         let copy = scratch.join("files");
         make_folder(&copy).map_err(FilesError::at(&copy))?;
         if let Some(files) = files {
             copy_files(files, &copy)?;
         }
-        Self::of_copy(command, &copy, files.unwrap_or(&copy)).map_err(FilesError::at(&copy))
+        Self::of_copy(version, &copy, files.unwrap_or(&copy)).map_err(FilesError::at(&copy))
     }
 
-    fn of_copy(command: &str, copy: &Path, from: &Path) -> io::Result<Self> {
-        let listed = hash_files(&Profile::of(command), copy, from)?;
-        Ok(Self { version: hash_version(command, &listed)?, files: hash_version("", &listed)? })
+    fn of_copy(version: &Version, copy: &Path, from: &Path) -> io::Result<Self> {
+        let listed = hash_files(version.profile(), copy, from)?;
+        Ok(Self {
+            version: hash_version(version.text(), &listed)?,
+            files: hash_version("", &listed)?,
+        })
     }
 }
 
@@ -48,14 +52,14 @@ impl ProgramVersions {
     /// is fixed, and only deployments change the program.
     pub(in crate::program) fn choose_first(
         &self,
-        plan: &ProgramPlan,
+        configured: &Version,
         has_state: impl FnOnce() -> bool,
     ) -> Result<Digest, FilesError> {
-        if !plan.names_first_version() {
+        if !configured.is_named() {
             make_folder(self.path()).map_err(FilesError::at(self.path()))?;
             return Ok(self.stored_first().unwrap_or(UNKNOWN_FIRST));
         }
-        match self.add_configured_inputs(plan) {
+        match self.add_configured_inputs(configured) {
             // A backup, another store or a deployment may still supply the right file.
             Err(
                 error @ (FilesError::Root { .. }
@@ -74,7 +78,7 @@ impl ProgramVersions {
         }
         let path = self.path().join(FIRST_FILE);
         let (version, _) = self
-            .add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.to_string()))?;
+            .add_as(configured.files.as_deref(), Unhashed::Refresh, |_| Ok(configured.clone()))?;
         // After damage, the original may have been edited since it executed the log.
         if let Some(known) = known
             && self.store.damaged_names().next().is_some()
@@ -95,7 +99,7 @@ impl ProgramVersions {
     /// Returns the plan of the version that executed the start of the log, as far as this replica
     /// knows it. Writes nothing, because the replica may be running.
     pub fn first_plan(&self, plan: &ProgramPlan) -> ProgramPlan {
-        let is_fixed = |first: &Digest| !plan.names_first_version() || self.has_others(first);
+        let is_fixed = |first: &Digest| !plan.version.is_named() || self.has_others(first);
         let first = self.stored_first().filter(is_fixed);
         let first = first.and_then(|version| self.plan_of(&version, FIRST_INDEX, plan));
         first.unwrap_or_else(|| plan.clone())
@@ -131,11 +135,11 @@ impl ProgramVersions {
         }
         let Some(version) = self.stored_first() else { return Ok(()) };
         let folder = self.folder(&version);
-        let command = fs::read_to_string(folder.join("line"))?;
+
         let files = folder.join("files");
         write(
             &folder.join(FILES_HASH_FILE),
-            VersionHashes::of_copy(&command, &files, &files)?.files.to_wire(),
+            VersionHashes::of_copy(&super::read_version(&folder)?, &files, &files)?.files.to_wire(),
         )
     }
 }
@@ -145,21 +149,23 @@ mod tests {
     use super::*;
     use crate::program::states::tests::Fixture;
     use quorate_replica::checkpoints::versions::Readiness;
+    use quorate_version::Profile;
 
     #[test]
     fn a_member_without_a_first_version_stores_none_and_takes_the_name_that_it_gets() {
         let fixture = Fixture::new(&[]);
         let versions = fixture.states.versions();
         let command = Profile::NEWEST.join("");
-        let plan = ProgramPlan { command: command.into(), files: None, ..fixture.plan.clone() };
-        assert_eq!(fixture.states.first_version(&plan), Ok(UNKNOWN_FIRST));
+        let plan =
+            ProgramPlan { version: Version::parse(command).unwrap(), ..fixture.plan.clone() };
+        assert_eq!(fixture.states.first_version(&plan.version), Ok(UNKNOWN_FIRST));
         assert!(versions.all().is_empty());
         let first = fixture.add("run");
         for named in [first, Digest([1; 32])] {
             versions.name_first(&named).unwrap();
-            assert_eq!(fixture.states.first_version(&plan), Ok(first));
+            assert_eq!(fixture.states.first_version(&plan.version), Ok(first));
         }
-        assert_eq!(&*versions.first_plan(&plan).command, "run");
+        assert_eq!(versions.first_plan(&plan).version.text(), "run");
         let ready = Readiness { output: Some("up".to_owned()), wait_ms: 7 };
         versions.adopt_defaults(&first, &ready).unwrap();
         assert_eq!(versions.offered_readiness(Some(&fixture.add("next")), &plan.readiness), ready);

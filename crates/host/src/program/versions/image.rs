@@ -53,7 +53,6 @@ use quorate_version::{
 };
 use std::{
     collections::BTreeMap,
-    fs,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -79,8 +78,7 @@ pub(crate) struct ImageStart {
 impl ProgramVersions {
     /// Returns the id of a stored image's user, and the home that its list of users gives that id.
     pub(in crate::program) fn account_of(&self, version: &Digest) -> Option<(u32, PathBuf)> {
-        let command = fs::read_to_string(self.folder(version).join("line")).ok()?;
-        let start = self.prepare_inputs(&command).ok()?.image?;
+        let start = self.prepare_inputs(&self.get(version).ok()?).ok()?.image?;
         let id = start.user.ids.user;
         Some((id, UserFiles::read(&start.root).home_of(&id.to_string()).into()))
     }

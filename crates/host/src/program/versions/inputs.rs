@@ -5,10 +5,10 @@ use super::{
     ProgramVersions,
     image::{ImageStart, further::FurtherStart},
 };
-use crate::program::{ProgramPlan, store_folder::UNFINISHED_PREFIX};
+use crate::program::store_folder::UNFINISHED_PREFIX;
 use quorate_image::check_ports;
 use quorate_types::Digest;
-use quorate_version::{Bundle, DumpScript, FilesError, Profile, RootId};
+use quorate_version::{Bundle, DumpScript, FilesError, RootId, Version};
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// One of them.
@@ -51,16 +51,16 @@ pub(in crate::program) struct PreparedInputs {
 }
 
 impl ProgramVersions {
-    /// Unpacks the roots that a stored command line names, and reads what else it needs.
+    /// Unpacks the roots that a version names, and reads what else it needs.
     pub(in crate::program) fn prepare_inputs(
         &self,
-        command: &str,
+        version: &Version,
     ) -> Result<PreparedInputs, FilesError> {
-        let (rules, line) = Profile::split(command).unwrap_or_default();
+        let (rules, line) = (version.profile(), version.line());
         rules.unpacked_root().into_iter().try_for_each(|root| self.roots().unpack(root))?;
-        let bundle = self.bundle_of(&rules)?;
-        let image = ImageStart::of_program(self, &rules, line, bundle.as_ref())?;
-        let start_of = |further| FurtherStart::of(self, &rules, further, bundle.as_ref());
+        let bundle = self.bundle_of(rules)?;
+        let image = ImageStart::of_program(self, rules, line, bundle.as_ref())?;
+        let start_of = |further| FurtherStart::of(self, rules, further, bundle.as_ref());
         let mut further = rules.with.iter().map(start_of).collect::<Result<Vec<_>, _>>()?;
         if let Some(port) = image.as_ref().and_then(|image| image.port)
             && !rules.has_own_network()
@@ -152,35 +152,34 @@ impl ProgramVersions {
         }
     }
 
-    /// Copies what a plan needs from the files that it names, as far as those exist.
+    /// Copies what a version needs from the files that it names, as far as those exist.
     pub(in crate::program) fn add_configured_inputs(
         &self,
-        plan: &ProgramPlan,
+        version: &Version,
     ) -> Result<(), FilesError> {
-        let rules = plan.rules();
+        let (rules, inputs) = (version.profile(), &version.inputs);
         if let Some(root) = rules.root_id()
-            && let Some(archive) = &plan.root
+            && let Some(archive) = &inputs.root
             && archive.exists()
         {
             self.roots().add(root, archive)?;
         }
         for (name, id) in rules.further_ids() {
-            if let Some(archive) = plan.further.images.get(name).filter(|archive| archive.exists())
-            {
+            if let Some(archive) = inputs.images.get(name).filter(|archive| archive.exists()) {
                 self.roots().add(id, archive)?;
             }
         }
         if rules.scripts().any(|hash| !self.has_script(&hash)) {
-            for path in plan.further.scripts.iter().filter(|path| path.exists()) {
+            for path in inputs.scripts.iter().filter(|path| path.exists()) {
                 self.add_script(&DumpScript::read(path)?)?;
             }
         }
-        if let Some((hash, file)) = rules.bundle_hash().zip(plan.further.bundle.as_ref())
+        if let Some((hash, file)) = rules.bundle_hash().zip(inputs.bundle.as_ref())
             && file.exists()
         {
             self.add_bundle(&hash, file)?;
         }
-        match (rules.env_file_hash(), &plan.env_file) {
+        match (rules.env_file_hash(), &inputs.env_file) {
             (Some(hash), Some(file)) if file.exists() => self.copy_env_file(&hash, file),
             _ => Ok(()),
         }

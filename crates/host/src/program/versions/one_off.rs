@@ -62,7 +62,7 @@ mod tests {
         let versions = own.states.versions();
         let (copy, _is_new) = versions.add_one_off(&first, once.clone()).unwrap();
         let deploy =
-            |line| versions.add_deployed(line, own.plan.files.as_deref(), &[copy]).unwrap();
+            |line| versions.add_deployed(line, own.plan.version.files.as_deref(), &[copy]).unwrap();
         assert_eq!(deploy("run").0, copy);
         assert_eq!(versions.rules_of(&deploy("walk").0).unwrap().once, None);
 

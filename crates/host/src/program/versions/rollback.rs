@@ -3,10 +3,10 @@
 //! Its hash need not be the earlier one, because it inherits options from the version that it
 //! replaces, such as a raised edition or a new volume.
 
-use super::{ProgramVersions, hash_files, rules::find_missing};
+use super::{ProgramVersions, hash_files, read_version, rules::find_missing};
 use quorate_types::Digest;
 use quorate_version::{FilesError, Profile, ProfileChange};
-use std::{fs, io};
+use std::io;
 
 /// The parts of two versions that are compared.
 #[derive(Clone, Copy)]
@@ -57,22 +57,24 @@ impl ProgramVersions {
     }
 
     fn are_equal(&self, parts: Parts, stored: &Digest, other: &Digest) -> io::Result<bool> {
-        let (rules, line) = self.rules_and_line(stored)?;
+        let version = read_version(&self.folder(stored))?;
+        let (rules, line) = (version.profile(), version.line());
         let files = self.folder(stored).join("files");
         if !self.contains(other) {
             // A new member lacks old versions, but may find the rules that give their hash.
             let known = Vec::from_iter(self.all().iter().filter_map(|known| self.rules_of(known)));
             let same = ProfileChange::split(&rules.join("")).map_err(io::Error::other)?.0;
-            return Ok(find_missing(&[other], (&same, &known), &line, &files, None)?.is_some());
+            return Ok(find_missing(&[other], (&same, &known), line, &files, None)?.is_some());
         }
-        let (other_rules, other_line) = self.rules_and_line(other)?;
+        let other_version = read_version(&self.folder(other))?;
+        let (other_rules, other_line) = (other_version.profile(), other_version.line());
         let has_image = rules.image.is_some();
         let has_same_root = rules.root == other_rules.root;
         let user_of = |rules: &Profile| rules.image.as_ref().and_then(|image| image.user.clone());
         let has_same_settings = rules.env_file == other_rules.env_file
             && rules.bundle == other_rules.bundle
             && rules.with == other_rules.with
-            && user_of(&rules) == user_of(&other_rules);
+            && user_of(rules) == user_of(other_rules);
         let has_same_inputs = match parts {
             Parts::Code => has_same_root || !has_image,
             Parts::CodeAndInputs => has_same_root && has_same_settings,
@@ -88,12 +90,6 @@ impl ProgramVersions {
         };
         let other_files = self.folder(other).join("files");
         Ok(hash_files(&common, &files, &files)? == hash_files(&common, &other_files, &other_files)?)
-    }
-
-    fn rules_and_line(&self, version: &Digest) -> io::Result<(Profile, String)> {
-        let command = fs::read_to_string(self.folder(version).join("line"))?;
-        let (rules, line) = Profile::split(&command).map_err(io::Error::other)?;
-        Ok((rules, line.to_owned()))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
 use quorate_types::Digest;
-use quorate_version::{Change, FilesError, Mechanism, Profile, ProfileChange};
+use quorate_version::{Change, FilesError, Mechanism, Profile, ProfileChange, Version};
 use std::{fs, io, path::Path};
 
 /// What a replica that lacks a version learns from other members.
@@ -15,9 +15,9 @@ pub struct Hints {
 }
 
 impl ProgramVersions {
-    /// Returns the rules of a version, or `None` if it is missing.
+    /// Returns the rules of a version, or `None` if it is missing or of a later release.
     pub fn rules_of(&self, version: &Digest) -> Option<Profile> {
-        fs::read_to_string(self.folder(version).join("line")).ok().map(|it| Profile::of(&it))
+        Some(self.get(version).ok()?.profile().clone())
     }
 
     /// Returns a version's entries between checkpoints: 0 for none, or `None` if it is missing.
@@ -54,8 +54,8 @@ impl ProgramVersions {
         let derive = || decided.iter().try_for_each(|version| self.derive(version).map(drop));
         derive()?;
         // Requests would wait for this at the switch.
-        let unpack = |command: String| {
-            self.prepare_inputs(&command).and(Ok(command)).map_err(io::Error::other)
+        let unpack = |version: Version| {
+            self.prepare_inputs(&version).and(Ok(version)).map_err(io::Error::other)
         };
         let (version, is_new) = self.add_as(files, Unhashed::Keep, |copy| {
             let (asked, line) = ProfileChange::split(command).map_err(std::io::Error::other)?;
@@ -85,13 +85,13 @@ impl ProgramVersions {
             let rules = rules.map_err(io::Error::other)?;
             if last.once.is_some() {
                 // Otherwise no deployment could name the running version.
-                let same = Profile { once: last.once.clone(), ..rules.clone() }.join(line);
+                let same = Version::new(Profile { once: last.once.clone(), ..rules.clone() }, line);
                 let listed = hash_files(&rules, copy, files.unwrap_or(copy))?;
-                if decided.last() == Some(&hash_version(&same, &listed)?) {
+                if decided.last() == Some(&hash_version(same.text(), &listed)?) {
                     return unpack(same);
                 }
             }
-            let command = unpack(rules.join(line))?;
+            let version = unpack(Version::new(rules.clone(), line))?;
             if asked.mechanisms == Change::Keep {
                 self.check_first_worker(&last, &rules).map_err(io::Error::other)?;
             }
@@ -101,20 +101,20 @@ impl ProgramVersions {
             {
                 self.roots().archive(root).check_processor().map_err(io::Error::other)?;
             }
-            Ok(command)
+            Ok(version)
         })?;
         derive().and(Ok((version, is_new)))
     }
 }
 
-/// Returns the command line with the rules under which these files are a missing version.
+/// Returns the missing version that has this line and these files.
 pub(super) fn find_missing(
     missing: &[&Digest],
     (asked, stored): (&ProfileChange, &[Profile]),
     line: &str,
     copy: &Path,
     from: Option<&Path>,
-) -> io::Result<Option<String>> {
+) -> io::Result<Option<Version>> {
     if missing.is_empty() {
         return Ok(None);
     }
@@ -158,9 +158,10 @@ pub(super) fn find_missing(
         all.retain(|rules| rules.check().is_ok());
         all = vary(&all, &known, |rules| &mut rules.users);
         for again in AGAIN {
-            for command in all.iter().map(|rules| Profile { again, ..rules.clone() }.join(line)) {
-                if missing.contains(&&hash_version(&command, &files)?) {
-                    return Ok(Some(command));
+            for rules in &all {
+                let version = Version::new(Profile { again, ..rules.clone() }, line);
+                if missing.contains(&&hash_version(version.text(), &files)?) {
+                    return Ok(Some(version));
                 }
             }
         }
@@ -188,6 +189,16 @@ fn vary<T: Clone + Eq>(
     varied
 }
 
+impl ProgramVersions {
+    /// Refuses a stored version with rules that this build does not know.
+    pub(crate) fn check_rules(&self, version: &Digest) -> Result<(), FilesError> {
+        let path = self.folder(version).join("line");
+        // Only a comparison with its hash may call a text damaged.
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        super::parse(text).map(drop).map_err(FilesError::at(&path))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,7 +221,7 @@ mod tests {
             let hints = &Hints { rules: hints.to_vec(), accepted: None };
             let added = own.states.versions().add_with_hints(
                 "run",
-                own.plan.files.as_deref(),
+                own.plan.version.files.as_deref(),
                 &[decided],
                 hints,
             );
@@ -272,7 +283,7 @@ mod tests {
             }
         };
         let hashes = SEQUENCES.map(|sequence| {
-            let mut all = vec![Profile::of(&command(&sequence[0]))];
+            let mut all = vec![Profile::split(&command(&sequence[0])).unwrap().0];
             for request in sequence[1..].iter().map(command) {
                 let (asked, _line) = ProfileChange::split(&request).unwrap();
                 all.push(Profile::after(&all).apply(&asked).unwrap());

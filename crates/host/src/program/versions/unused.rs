@@ -94,8 +94,7 @@ impl ProgramVersions {
     fn all_rules(&self) -> io::Result<BTreeMap<Digest, Profile>> {
         let mut all = BTreeMap::new();
         for (version, folder) in hashed_entries(self.path())? {
-            let line = fs::read_to_string(folder.join("line"))?;
-            all.insert(version, Profile::split(&line).map_err(io::Error::other)?.0);
+            all.insert(version, super::read_version(&folder)?.profile().clone());
         }
         Ok(all)
     }
@@ -187,7 +186,7 @@ mod tests {
 
     /// Stores a version with its own variables.
     fn add(fixture: &Fixture, name: &str) -> Digest {
-        let path = fixture.plan.files.as_ref().unwrap().with_file_name("shop.env");
+        let path = fixture.plan.version.files.as_ref().unwrap().with_file_name("shop.env");
         fs::write(&path, format!("NAME={name}")).unwrap();
         let variables = EnvFile::read(&path).unwrap();
         fixture.states.versions().add_env_file(&variables.hash(), &variables).unwrap();
@@ -204,7 +203,7 @@ mod tests {
     fn a_version_goes_with_its_variables_a_week_after_the_log_has_dropped_its_decision() {
         let fixture = Fixture::new(&[]);
         let versions = fixture.states.versions();
-        let first = fixture.states.first_version(&fixture.plan).unwrap();
+        let first = fixture.states.first_version(&fixture.plan.version).unwrap();
         let [old, previous, running, accepted] = ["a", "b", "c", "d"].map(|it| add(&fixture, it));
         let (copy, _is_new) = versions.add_again(&running).unwrap();
         let decided = [5, 6, 70, 80].map(Index).into_iter().zip([old, previous, running, copy]);
@@ -251,11 +250,11 @@ mod tests {
     #[test]
     fn edited_files_do_not_become_the_first_version_once_the_only_other_one_is_gone() {
         let fixture = Fixture::new(&[("app", "one")]);
-        let first = fixture.states.first_version(&fixture.plan).unwrap();
+        let first = fixture.states.first_version(&fixture.plan.version).unwrap();
         fixture.write(&[("app", "two")]);
         let withdrawn = fixture.add("run");
         sweep(&fixture, &[], 0);
         assert_eq!(sweep(&fixture, &[], WEEK), [withdrawn]);
-        assert_eq!(fixture.states.first_version(&fixture.plan), Ok(first));
+        assert_eq!(fixture.states.first_version(&fixture.plan.version), Ok(first));
     }
 }

@@ -60,7 +60,7 @@ impl FetchDriver {
         let versions = ProgramVersions::beside(&plan.home);
         Self {
             plan: Arc::new(plan.clone()),
-            lacks_first_name: !plan.names_first_version() && !versions.has_defaults_of_peers(),
+            lacks_first_name: !plan.version.is_named() && !versions.has_defaults_of_peers(),
             versions,
             links,
             fetch: VersionFetch::new(committee),

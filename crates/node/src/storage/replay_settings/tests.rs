@@ -1,7 +1,7 @@
 use super::*;
 use quorate_config::{
     ClusterPlan, ConfigFile,
-    init::ProgramSpec,
+    init::ProgramSetup,
     joint::change::{self, Change},
     settings::SharedSettings,
 };
@@ -12,8 +12,7 @@ use std::sync::Arc;
 const NEW_URL: &str = "https://www.shop.example";
 
 fn replica(home: &Path) -> Config {
-    let program =
-        ProgramSpec { run: "shop".into(), checkpoint_entries: Some(50), ..Default::default() };
+    let program = ProgramSetup { checkpoint_entries: Some(50), ..ProgramSetup::of_line("shop") };
     let plan = ClusterPlan { program: Some(program), ..ClusterPlan::example(home) };
     Config::load(&quorate_config::init(&plan).unwrap().configs[0]).unwrap()
 }

@@ -79,7 +79,7 @@ fn only_a_member_that_fetches_versions_may_lack_the_first_one() {
         assert_eq!(joined.is_ok(), sharing == Some(Both), "{joined:?}");
     }
     let config = Config::load(&member.config_path()).unwrap();
-    assert!(!config.program().unwrap().names_first_version());
+    assert!(!config.program().unwrap().version.is_named());
     assert_eq!(config.program().unwrap().rules(), cluster.proposer.program().unwrap().rules());
     let text = std::fs::read_to_string(member.config_path()).unwrap();
     std::fs::write(member.config_path(), text.replace("[copy]", "[copy]\nfiles = \"a\"")).unwrap();

@@ -96,7 +96,8 @@ impl StrandedFiles {
         let length = |path: PathBuf| path.symlink_metadata().ok().map(|file| file.len());
         // Requests wait for a start, so it compares no whole files.
         let is_written = |name: &PathBuf| {
-            let shipped = plan.files.as_ref().and_then(|shipped| length(shipped.join(name)));
+            let shipped =
+                plan.version.files.as_ref().and_then(|shipped| length(shipped.join(name)));
             shipped != length(layout::work(&plan.home).join(name))
         };
         let has_further = plan.rules().has_further_folder();

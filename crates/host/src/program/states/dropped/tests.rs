@@ -25,7 +25,7 @@ fn write(folder: &Path, name: &str, text: &str) {
 
 /// Fills the fixture's source folder, and returns the version's command line.
 fn prepare(fixture: &Fixture, (rules, shipped): Version<'_>) -> String {
-    let source = fixture.plan.files.as_ref().unwrap();
+    let source = fixture.plan.version.files.as_ref().unwrap();
     fs::remove_dir_all(source).and_then(|()| fs::create_dir(source)).unwrap();
     for file in shipped.split_whitespace() {
         let (name, text) = file.split_once('=').unwrap_or((file, "same"));
@@ -38,9 +38,9 @@ fn prepare(fixture: &Fixture, (rules, shipped): Version<'_>) -> String {
 /// Starts a version that writes some files. A name with `-` in front is deleted instead.
 fn run(version: Version<'_>, written: &str) -> (Fixture, Digest) {
     let mut fixture = Fixture::new(&[]);
-    fixture.plan.command = prepare(&fixture, version).into();
+    fixture.set_text(prepare(&fixture, version));
     let Fixture { states, plan, .. } = &fixture;
-    let start = states.start_point(plan).unwrap();
+    let start = states.start_point(&plan.version).unwrap();
     states.plan(&start, plan).unwrap().create_folder(None).unwrap();
     let work = layout::work(&plan.home);
     for name in written.split_whitespace() {
@@ -63,7 +63,7 @@ fn keep(Fixture { states, plan, .. }: &Fixture, version: Digest) {
         layer: None,
         dump: DumpOrder::None,
     };
-    states.switch(&plan.home, &states.start_point(plan).unwrap(), true, &state).unwrap();
+    states.switch(&plan.home, &states.start_point(&plan.version).unwrap(), true, &state).unwrap();
 }
 
 fn dropped(

@@ -35,17 +35,17 @@ struct Instance {
 fn fixture(rules: Profile) -> Fixture {
     let mut fixture = Fixture::new(&[("a", "0"), ("b", "1")]);
     for folder in ["d", "e"] {
-        fs::create_dir(fixture.plan.files.as_ref().unwrap().join(folder)).unwrap();
+        fs::create_dir(fixture.plan.version.files.as_ref().unwrap().join(folder)).unwrap();
     }
     fixture.write(&[("d/a", "2")]);
-    fixture.plan.command = rules.join("run").into();
+    fixture.set_text(rules.join("run"));
     fixture.states.open().unwrap();
     fixture
 }
 
 impl Instance {
     fn start(fixture: Fixture, now_s: u64) -> Self {
-        let start = fixture.states.start_point(&fixture.plan).unwrap();
+        let start = fixture.states.start_point(&fixture.plan.version).unwrap();
         let plan = fixture.states.plan(&start, &fixture.plan).unwrap();
         let time = Some(UNIX_EPOCH + Duration::from_secs(now_s));
         plan.create_folder(time).unwrap();
@@ -157,7 +157,7 @@ fn no_program_can_tell_that_its_folder_was_kept_or_fetched() {
 fn times_and_the_modes_of_an_operators_files_do_not_change_the_hash() {
     let [one, other] = [(1, 0o600), (2, 0o664)].map(|(now_s, mode)| {
         let fixture = fixture(Profile::NEWEST);
-        let shipped = fixture.plan.files.as_ref().unwrap().join("a");
+        let shipped = fixture.plan.version.files.as_ref().unwrap().join("a");
         fs::set_permissions(shipped, Permissions::from_mode(mode)).unwrap();
         Instance::start(fixture, now_s).switch(5, None).packed()
     });
@@ -167,13 +167,13 @@ fn times_and_the_modes_of_an_operators_files_do_not_change_the_hash() {
 #[test]
 fn a_deployment_keeps_deletions_and_dates_only_what_it_changes() {
     let mut instance = Instance::start(fixture(Profile::NEWEST), 1);
-    let source = instance.fixture.plan.files.clone().unwrap();
+    let source = instance.fixture.plan.version.files.clone().unwrap();
     fs::remove_file(instance.path("work/a")).unwrap();
     fs::remove_file(source.join("a")).unwrap();
     fs::rename(source.join("e"), source.join("empty")).unwrap();
     for (next, file) in [(5, "b"), (6, "e"), (7, "a")] {
         instance.fixture.write(&[(file, "new")]);
-        let version = instance.fixture.add(&instance.fixture.plan.command);
+        let version = instance.fixture.add(instance.fixture.plan.version.text());
         instance = instance.switch(next, Some(version));
     }
     let time = |name| instance.path("work").join(name).metadata().ok().map(|it| it.mtime());
@@ -187,7 +187,7 @@ fn a_deployment_keeps_deletions_and_dates_only_what_it_changes() {
 fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     let instance = Instance::start(fixture(Profile::default()), 1);
     let states = instance.fixture.states.clone();
-    let files = instance.fixture.plan.files.clone();
+    let files = instance.fixture.plan.version.files.clone();
     let deploy = |line: &str, decided: &[Digest]| {
         states.versions().add_deployed(line, files.as_deref(), decided).unwrap().0
     };
@@ -224,7 +224,7 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
 fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
     let instance = Instance::start(fixture(Profile { edition: 0, ..Profile::NEWEST }), 1);
     let states = &instance.fixture.states;
-    let files = instance.fixture.plan.files.as_deref();
+    let files = instance.fixture.plan.version.files.as_deref();
     let deploy = |line: &str, decided: &[Digest]| {
         states.versions().add_deployed(line, files, decided).unwrap().0
     };
@@ -250,7 +250,7 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
 fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
     let instance = Instance::start(fixture(Profile::default()), 1);
     let states = &instance.fixture.states;
-    let files = instance.fixture.plan.files.as_deref();
+    let files = instance.fixture.plan.version.files.as_deref();
     let deploy = |names: &[&str], decided: &[Digest]| {
         let names: Vec<_> = ["folder"].iter().chain(names).map(|it| it.to_string()).collect();
         let line = Profile::of_names(&names).unwrap().join("next");

@@ -38,8 +38,7 @@ impl Member {
         let hash = DumpScript::named(Path::new("postgres")).unwrap().hash();
         let scripts = [(DumpRules::OWN.to_owned(), hash.to_string())].into();
         let rules = Profile { dump: Some(DumpRules { scripts, entries: None }), ..Profile::NEWEST };
-        let plan =
-            ProgramPlan { command: rules.join("run").into(), files: None, ..plan_in(folder) };
+        let plan = ProgramPlan { version: Version::new(rules.clone(), "run"), ..plan_in(folder) };
         Self { states: KeptStates::beside(&plan.home), plan }
     }
 
@@ -59,7 +58,7 @@ impl Member {
     /// pending dump.
     fn start(&self) -> (StartPoint, Option<StartPoint>) {
         let Self { plan, states } = self;
-        let start = states.start_point(plan).unwrap();
+        let start = states.start_point(&plan.version).unwrap();
         ServedFiles::of(&plan.home).set_aside().unwrap();
         let dump = states.due_at(&start).map(|(writer, _scripts)| {
             states.plan_of_writer(&start, writer, plan).unwrap().create_folder(None).unwrap();
@@ -236,7 +235,7 @@ fn a_backup_of_due_files_is_dumped_by_whoever_trusts_it() {
     let source = Member::due(source.path(), "own");
     let open = source.states.open_unpacked(&target.path().join("packing")).unwrap().unwrap();
     let member = Member::open(target.path());
-    member.states.start_point(&member.plan).unwrap();
+    member.states.start_point(&member.plan.version).unwrap();
     member.states.install_open(&open).unwrap();
     assert_eq!(member.states.doubt_raw_files(), Ok(false), "no log leads to them");
     member.start_and_commit();
@@ -269,7 +268,7 @@ fn stop_everywhere(step: &Step, bug: Option<StateBug>) -> Option<usize> {
         member.states.remove_unfinished();
         assert_eq!(member.states.set_damaged_states_aside(), Ok(false));
         member.states.return_to_doubted_files().unwrap();
-        let is_raw = !member.states.start_point(&member.plan).unwrap().is_dump();
+        let is_raw = !member.states.start_point(&member.plan.version).unwrap().is_dump();
         let had_call = matches!(step, Step::Commit | Step::Adopt(..));
         assert!(is_raw || had_call, "raw files stay until the log has a call after their dump");
         if matches!(step, Step::GiveUp) && member.states.kept_entry() == Some(Index(12)) {

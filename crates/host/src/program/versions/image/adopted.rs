@@ -49,23 +49,14 @@ impl ProgramVersions {
         if !self.derive(next)? || self.set_damaged_version_aside(next)? {
             return Ok(true);
         }
-        let line = self.read_line(next)?;
-        let Ok((rules, _line)) = Profile::split(&line) else { return Ok(true) };
+        let Some(rules) = self.rules_of(next) else { return Ok(true) };
         self.drop_damaged_bundle(&rules)?;
         Ok(rules.bundle_hash().is_some_and(|hash| !self.bundle_path(&hash).exists()))
     }
 
     /// Whether a version is stored, and shows that none before it has adopted files.
     pub(crate) fn precedes_adoption(&self, version: &Digest) -> bool {
-        let is_older = |line: String| {
-            Profile::split(&line).is_ok_and(|(rules, _line)| !rules.behaviour().adopts_files)
-        };
-        self.read_line(version).is_ok_and(is_older)
-    }
-
-    pub(in crate::program) fn read_line(&self, version: &Digest) -> Result<String, FilesError> {
-        let file = self.folder(version).join("line");
-        fs::read_to_string(&file).map_err(FilesError::at(&file))
+        self.rules_of(version).is_some_and(|rules| !rules.behaviour().adopts_files)
     }
 
     /// Adds such volumes to the program's `work` in `home`, if the version `next` adopts files.
@@ -79,18 +70,19 @@ impl ProgramVersions {
         if running == next || !self.contains(next) {
             return Ok(Vec::new());
         }
-        let next = Profile::of(&self.read_line(next)?);
+        let next = self.get(next)?.profile().clone();
         if !next.behaviour().adopts_files {
             return Ok(Vec::new());
         }
-        let inputs = self.prepare_inputs(&self.read_line(running)?)?;
+        let running = self.get(running)?;
+        let inputs = self.prepare_inputs(&running)?;
         let bundle = self.bundle_of(&next)?;
         let heir = next.subnet().program;
         let moves = bundle
             .iter()
             .flat_map(|it| shared::find_moves(&layout::work(home), it, heir.as_deref()));
         let taking_over = Vec::from_iter(moves.map(|it| it.to));
-        let named = Profile::of(&self.read_line(running)?).subnet().program;
+        let named = running.profile().subnet().program;
         let program = named.or(heir).unwrap_or_default();
         let own = inputs.image.map(|image| (String::new(), image));
         let further = inputs.further.into_iter().map(|start| (start.name, start.image));

@@ -25,7 +25,7 @@ use quorate_image::{
 use quorate_system::entries;
 use quorate_types::Digest;
 use quorate_version::{
-    Bundle, FURTHER_FOLDER, FilesError, FurtherImage, Mechanism, Mount, Profile, RootId,
+    Bundle, FURTHER_FOLDER, FilesError, FurtherImage, Mechanism, Mount, Profile, RootId, Version,
     image_parts::VOLUMES_FOLDER, layout, parse_digest,
 };
 use std::{
@@ -44,7 +44,7 @@ pub(super) const MARK: &str = ".images";
 pub(crate) struct FurtherStart {
     pub(crate) name: String,
     /// What it would have as a version of its own.
-    pub(crate) command: String,
+    pub(crate) version: Version,
     pub(crate) image: ImageStart,
     /// The TCP ports on which it is expected to listen. A worker and a job have none.
     pub(crate) ports: Vec<u16>,
@@ -79,7 +79,7 @@ impl FurtherStart {
         let image = start().map_err(FilesError::Options)?;
         // A service's command may hold a password, and errors quote this line.
         let line = if service.is_some() { Bundle::line_of(&name) } else { line };
-        Ok(Self { command: rules.join(&line), image, ports, name })
+        Ok(Self { version: Version::new(rules, &line), image, ports, name })
     }
 }
 

@@ -1,14 +1,10 @@
 use super::*;
-use crate::program::files;
-use crate::program::versions::tests::store_with;
+use crate::program::{files, versions::tests::store_with};
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
-use quorate_image::Image;
-use quorate_image::fixtures::Built;
-use quorate_version::ImageRules;
-use quorate_version::roots::Layout;
-use quorate_version::{Mechanism, ProfileChange, quote_for_shell};
+use quorate_image::{Image, fixtures::Built};
+use quorate_version::{ImageRules, Mechanism, ProfileChange, quote_for_shell, roots::Layout};
 use serde_json::{Value, json};
-use std::os::unix::fs::MetadataExt as _;
+use std::{fs, os::unix::fs::MetadataExt as _};
 use tar::EntryType::{Regular, Symlink};
 
 fn built(process: Value) -> Built {
@@ -94,7 +90,12 @@ fn the_user_option_is_inherited_and_1000_keeps_the_user_of_edition_3() {
     let seen = |version: Digest| {
         let (id, account_home) = store.account_of(&version).unwrap();
         let command = store.rules_of(&version).unwrap().join(r#"["a"]"#);
-        let home = store.prepare_inputs(&command).unwrap().variables.remove("HOME").unwrap();
+        let home = store
+            .prepare_inputs(&quorate_version::Version::parse(command.clone()).unwrap())
+            .unwrap()
+            .variables
+            .remove("HOME")
+            .unwrap();
         format!("{id} {} {home}", account_home.display())
     };
     let older = deploy(None, 3, &[]).unwrap();

@@ -12,7 +12,7 @@ use crate::program::{
     files::list_entries,
     versions::{
         linked::{self, LinkedFiles},
-        untrusted,
+        read_version, untrusted,
     },
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -65,7 +65,7 @@ fn pack_entry(path: &Path) -> io::Result<Packed> {
 
 /// Describes the stream of a stored version, unless that needs more than its hash covers.
 pub(super) fn list(version: &Path) -> io::Result<Result<Vec<Segment>, NoOffer>> {
-    let rules = Profile::of(&fs::read_to_string(version.join("line"))?);
+    let rules = read_version(version)?.profile().clone();
     let files = version.join("files");
     if untrusted::find_unhashed_link(&files, &rules)?.is_some() {
         return Ok(Err(NoOffer::Unhashed));

@@ -16,7 +16,7 @@ const FILES: [(&str, &str); 5] = [
 fn fixture(files: &[(&str, &str)]) -> Fixture {
     let fixture = Fixture::new(&[]);
     for (name, text) in files {
-        let path = fixture.plan.files.as_ref().unwrap().join(name);
+        let path = fixture.plan.version.files.as_ref().unwrap().join(name);
         fs::create_dir_all(path.with_file_name("")).unwrap();
         fs::write(path, text).unwrap();
     }
@@ -48,8 +48,8 @@ fn names(store: &ProgramVersions) -> Vec<String> {
 #[test]
 fn a_version_arrives_piece_by_piece_and_only_with_what_its_hash_covers() {
     let source = fixture(&FILES);
-    let home = source.plan.files.as_ref().unwrap().with_file_name("");
-    let large = source.plan.files.as_ref().unwrap().join("large");
+    let home = source.plan.version.files.as_ref().unwrap().with_file_name("");
+    let large = source.plan.version.files.as_ref().unwrap().join("large");
     fs::write(&large, vec![7; 2 * PART_BYTES as usize + 3]).unwrap();
     fs::set_permissions(large, fs::Permissions::from_mode(0o700)).unwrap();
     let mut archive = tar::Builder::new(File::create(home.join("root.tar")).unwrap());
@@ -112,7 +112,7 @@ fn no_piece_is_offered_that_a_version_does_not_name_or_that_would_not_run() {
     }
     let member = fixture(&FILES);
     let store = member.states.versions();
-    let path = member.plan.files.as_ref().unwrap().with_file_name("proposed.env");
+    let path = member.plan.version.files.as_ref().unwrap().with_file_name("proposed.env");
     fs::write(&path, "KEY=secret").unwrap();
     let proposed = EnvFile::read(&path).unwrap();
     store.add_env_file(&proposed.hash(), &proposed).unwrap();

@@ -80,7 +80,7 @@ impl Store {
     /// Creates the program's files and the store in an empty folder.
     pub(super) fn create(member: Member, folder: &Path) -> Self {
         let store = Self::open(member, folder);
-        let shipped = store.plan.files.as_ref().unwrap();
+        let shipped = store.plan.version.files.as_ref().unwrap();
         fs::create_dir(shipped).unwrap();
         fs::write(shipped.join("app"), "code").unwrap();
         store
@@ -88,7 +88,9 @@ impl Store {
 
     pub(super) fn open(member: Member, folder: &Path) -> Self {
         let rules = Profile { edition: member.edition, ..Profile::NEWEST };
-        let plan = ProgramPlan { command: rules.join("run").into(), ..plan_in(folder) };
+        let mut plan = plan_in(folder);
+        plan.version =
+            quorate_version::Version::new(rules.clone(), "run").with_files_of(&plan.version);
         Self { member, states: KeptStates::beside(&plan.home), plan }
     }
 
@@ -109,7 +111,7 @@ impl Store {
         let Self { plan, states, .. } = self;
         match step {
             Step::Start => {
-                let start = states.start_point(plan).unwrap();
+                let start = states.start_point(&plan.version).unwrap();
                 if self.member.role != Role::Replica {
                     let position = start.read_layer().unwrap().map(|layer| layer.position.0);
                     assert_eq!(position, states.kept_entry().map(|entry| entry.0));
@@ -152,7 +154,7 @@ impl Store {
     }
 
     fn switch(&self, next: u64, has_executed: bool) {
-        let start = self.states.start_point(&self.plan).unwrap();
+        let start = self.states.start_point(&self.plan.version).unwrap();
         let layer = (self.member.role != Role::Replica).then(|| KeptLayer::at(Position(next)));
         let state = NextState {
             next: Index(next),
