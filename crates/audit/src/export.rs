@@ -11,9 +11,9 @@ use crate::{
     upstream::FreshInstance,
 };
 use quorate_config::Config;
-use quorate_host::program::states::{ExportFolder, KeptStates};
 use quorate_proof::Entry;
 use quorate_replica::entries::is_stripped;
+use quorate_store::states::ExportFolder;
 use quorate_types::{Index, UnixMillis};
 use quorate_version::FilesError;
 use std::path::Path;
@@ -37,7 +37,7 @@ pub async fn export(config: &Config, to: &Path, listener: &Listener) -> Result<E
     let folder = ExportFolder::lock(&config.data()).map_err(failed)?;
     let folder = folder.ok_or_else(|| Error::failed(CODE, "another export is running"))?;
     // The log is opened later, so it reaches this state.
-    let copied = folder.copy_newest_state(&KeptStates::beside(&plan.home));
+    let copied = folder.copy_newest_state(&plan.store().states());
     copied.map_err(|error| Error::failed(CODE, error))?;
     let mut owned =
         OwnedProgram::at(folder.home(), config, None, listener)?.ok_or_else(no_program)?;

@@ -5,13 +5,10 @@ use crate::{
     files::{create_temp_folder, remove_folder},
 };
 use quorate_config::Config;
-use quorate_host::{
-    InstanceProblem, ReplayProgram,
-    agreed::AgreedError,
-    program::{InstanceAddress, states::KeptStates},
-};
+use quorate_host::{InstanceProblem, ReplayProgram, agreed::AgreedError, program::InstanceAddress};
 use quorate_node::backup::states_in;
 use quorate_replica::retries::Retries;
+use quorate_store::states::KeptStates;
 use quorate_version::Mechanism;
 use std::{
     path::{Path, PathBuf},

@@ -1,8 +1,8 @@
 //! Finds the signed states with which a member's audit gets past entries that it cannot execute.
 
 use crate::{folder::DataFolder, program::store_in};
-use quorate_host::program::states::{KeptStates, OpenState};
 use quorate_proof::{Policy, PolicyChain};
+use quorate_store::states::{KeptStates, OpenState};
 use quorate_types::Index;
 use std::path::Path;
 

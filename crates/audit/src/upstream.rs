@@ -14,7 +14,6 @@ use quorate_client::{Endpoint, Url};
 use quorate_config::{AnswerRules, Config, MembershipConfig, PROGRAM_SERVICE};
 use quorate_host::{
     CallRules, CheckpointVote, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher,
-    program::states::OpenState,
 };
 use quorate_proof::{ChainRules, Entry, PolicyChain, Successor};
 use quorate_replica::{
@@ -26,6 +25,7 @@ use quorate_replica::{
     shed::is_refusal_under_load,
     was_called,
 };
+use quorate_store::states::OpenState;
 use quorate_types::{Call, Digest, Exchange, Index, UnixMillis};
 use std::{path::Path, time::Duration};
 

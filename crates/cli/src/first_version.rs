@@ -3,7 +3,7 @@
 
 use crate::{Console, Failure, files};
 use quorate_gateway::ProgramRules;
-use quorate_host::program::versions::{ProgramVersions, VersionHashes};
+use quorate_store::versions::{ProgramVersions, VersionHashes};
 use quorate_types::{Digest, Index};
 use quorate_version::{Profile, Version};
 use std::path::Path;
@@ -116,6 +116,7 @@ fn first_difference(own: &Version, stored: &Version) -> String {
 mod tests {
     use super::{Comparison::*, *};
     use crate::console::OutputFormat;
+    use quorate_store::Store;
     use quorate_types::Wire as _;
     use std::fs;
 
@@ -131,7 +132,7 @@ mod tests {
     fn a_backup_shows_other_files_another_argument_and_a_later_version() {
         let home = tempfile::tempdir().unwrap();
         let app = tempfile::tempdir().unwrap();
-        let store = ProgramVersions::beside(&home.path().join("program"));
+        let store = Store::at(home.path()).versions();
         let own = |line| hash(line, Some(app.path())).unwrap().version;
         assert!(matches!(with_backup(own("run"), &version("run"), &store, &[]), Unclear(_)));
         let [first, later] =
@@ -187,7 +188,7 @@ mod tests {
     fn a_refusal_names_the_part_that_differs() {
         let home = tempfile::tempdir().unwrap();
         let hash = "ab".repeat(32);
-        let store = ProgramVersions::beside(&home.path().join("program"));
+        let store = Store::at(home.path()).versions();
         store.add("run", None).unwrap();
         let rooted = Profile { root: Some(hash.clone()), ..Profile::default() }.join("run");
         for (own, part) in [("run", "files differ"), ("walk", "line differs"), (&rooted, "no root")]

@@ -56,7 +56,7 @@ pub(crate) fn program_folder(
     if named.is_none()
         && let Some(folder) = &folder
     {
-        quorate_host::program::check_implied_folder(folder)
+        quorate_store::files::check_implied_folder(folder)
             .map_err(|error| Failure::failed(error.code(), error))?;
     }
     Ok(folder)

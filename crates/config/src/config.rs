@@ -57,10 +57,7 @@ use bounds::{
 };
 use policy::build_policy;
 use quorate_gateway::{Limits, TlsFiles};
-use quorate_host::{
-    CallRules, LaterEpochs, ResetMethod, ReviewPlan,
-    program::{ProgramPlan, versions::ProgramVersions},
-};
+use quorate_host::{CallRules, LaterEpochs, ResetMethod, ReviewPlan, program::ProgramPlan};
 use quorate_ledger::Owner;
 use quorate_proof::{
     ChainRules, Hardening, Policy, PolicyChain, PolicyTree, PublicUrl, RequestRules,
@@ -637,7 +634,7 @@ impl Config {
     /// `home`. Returns `None` if the replica runs no program.
     pub fn program_plan(&self, home: PathBuf) -> Option<ProgramPlan> {
         let plan = self.program()?;
-        Some(ProgramPlan { home, ..ProgramVersions::beside(&plan.home).first_plan(plan) })
+        Some(ProgramPlan { home, ..plan.first(&plan.store().versions()) })
     }
 
     /// Returns the program as it is configured, if the replica runs one.

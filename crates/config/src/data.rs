@@ -2,7 +2,7 @@
 //! for the saved states of the service instance.
 
 use crate::config::Config;
-use quorate_ledger::{Disk, DiskError, FileDisk, Wal, WalError};
+use quorate_ledger::{Disk as _, DiskError, FileDisk, Wal, WalError};
 use quorate_system::files::Staging;
 use std::path::Path;
 
@@ -39,7 +39,10 @@ impl DataFolder {
     pub fn open(config: &Config) -> Result<Self, DiskError> {
         // Leftovers of a killed restore only waste space, so failing to remove them is not fatal.
         let _ = Staging::recover(&config.data(), RESTORE_LABEL);
-        config.program().iter().for_each(|plan| quorate_host::program::make_room(&plan.home));
+        config
+            .program()
+            .iter()
+            .for_each(|plan| quorate_store::files::reserve::make_room(&plan.home));
         let folder = Self::open_at(&config.data())?;
         for disk in [&folder.wal, &folder.log, &folder.snapshots] {
             check_writable(disk)?;

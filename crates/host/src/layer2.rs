@@ -6,7 +6,7 @@ pub(super) mod sequencer_host;
 use crate::{
     CallRules, LaterEpochs,
     call::instance::{NoAnswer, ServiceInstance},
-    program::{Program, states::kept_layer::KeptLayer},
+    program::Program,
 };
 use batch_answers::BatchAnswers;
 use quorate_proof::{ChainRules, PolicyChain, receipt::layer_members};
@@ -15,6 +15,7 @@ use quorate_rollup::{
     layered::{PendingEntry, ProgramLayer, Switch},
     units::Position,
 };
+use quorate_store::states::kept_layer::KeptLayer;
 use quorate_types::{Call, Exchange, Index, Request, Response, UnixMillis};
 use std::sync::Arc;
 

@@ -32,7 +32,7 @@
 //! | `switching` | stops a program so that it saves, and checks stored files before a start |
 //! | `status` | holds what operators see, and the reasons why a state is unknown |
 //! | `call` | sends one request, and normalizes its response |
-//! | [`program`] | runs a program; [`program::states`] keeps and deletes its checkpoints |
+//! | [`program`] | runs a program in its sandbox, with files from its store |
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
 //! | `epochs` | tells what later members have changed |
 

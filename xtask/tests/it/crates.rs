@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
-const ALLOWED: [(&str, &[&str]); 27] = [
+const ALLOWED: [(&str, &[&str]); 28] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -26,32 +26,33 @@ const ALLOWED: [(&str, &[&str]); 27] = [
     ("version", &["system", "proof", "crypto"]),
     ("image", &["version", "system", "proof"]),
     ("sandbox", &["version", "system", "proof"]),
+    ("store", &["image", "version", "system", "replica", "rollup", "proof"]),
     (
         "host",
         &[
-            "sandbox", "image", "version", "system", "client", "gateway", "ledger", "replica",
-            "rollup", "proof", "crypto",
+            "store", "sandbox", "image", "version", "system", "client", "gateway", "ledger",
+            "replica", "rollup", "proof", "crypto",
         ],
     ),
     ("compose", &["image", "version", "system", "client", "proof"]),
     (
         "config",
         &[
-            "host", "sandbox", "image", "version", "system", "client", "gateway", "ledger",
-            "replica", "protocol", "service", "rollup", "proof", "crypto", "groups",
+            "host", "store", "sandbox", "image", "version", "system", "client", "gateway",
+            "ledger", "replica", "protocol", "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
     (
         "node",
         &[
-            "config", "host", "sandbox", "version", "system", "client", "gateway", "ledger",
-            "replica", "protocol", "service", "rollup", "proof", "crypto", "groups",
+            "config", "host", "store", "sandbox", "version", "system", "client", "gateway",
+            "ledger", "replica", "protocol", "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
     (
         "audit",
         &[
-            "node", "config", "host", "sandbox", "version", "system", "client", "gateway",
+            "node", "config", "host", "store", "sandbox", "version", "system", "client", "gateway",
             "ledger", "replica", "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
@@ -67,7 +68,7 @@ const ALLOWED: [(&str, &[&str]); 27] = [
 const ALL_LIBRARIES: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
     "session", "system", "host", "config", "node", "audit", "sim", "groups", "compose", "version",
-    "image", "sandbox",
+    "image", "sandbox", "store",
 ];
 
 /// These crates must not depend on any package in [`IO`], not even indirectly.

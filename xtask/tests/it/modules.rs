@@ -46,8 +46,8 @@ const HOST_LAYERS: &str =
     "worker rehearsal reads restore layer2 switching status call program agreed epochs";
 
 /// The modules of `host::program`, likewise.
-const PROGRAM_LAYERS: &str = "running output_files report system states confinement versions \
-                              store_folder plan address error mail_spool people files";
+const PROGRAM_LAYERS: &str =
+    "running output_files report system confinement starts plan address error people";
 
 /// The modules of `sandbox`, likewise.
 const SANDBOX_LAYERS: &str = "port sandbox tracer clock_file preload request_starts mail_file \
@@ -177,7 +177,9 @@ fn host_modules() -> Vec<Module> {
         }
     }
     let mut modules = modules("host");
-    modules.retain(|module| !module.path.is_empty() && module.path != ["fake"]);
+    modules.retain(|module| {
+        !module.path.is_empty() && module.path != ["fake"] && module.path != ["program", "fixture"]
+    });
     for module in &mut modules {
         module.uses.truncate(module.production_uses);
         for used in &mut module.uses {

@@ -6,9 +6,9 @@ use super::{
 };
 use crate::{Error, Listener, overlay};
 use quorate_config::Config;
-use quorate_host::program::states::{KeptStates, OpenState, PackedState};
 use quorate_ledger::{DiskKey, Encrypted, FileDisk};
 use quorate_node::backup::{self, BackupError, Contents, Copied, Folders, states_in};
+use quorate_store::states::{KeptStates, OpenState, PackedState};
 use std::{
     fs,
     net::TcpStream,

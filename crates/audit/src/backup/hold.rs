@@ -3,7 +3,8 @@
 //! A restore ignores it, because a backup's supplier must not decide another member's votes.
 
 use crate::Error;
-use quorate_host::{CheckpointKind, program::states::KeptStates, rehearsal::Hold};
+use quorate_host::{CheckpointKind, rehearsal::Hold};
+use quorate_store::states::KeptStates;
 use quorate_system::files;
 use std::path::Path;
 
@@ -31,12 +32,13 @@ pub fn hold_warning(backup: &Path) -> Option<&'static str> {
 mod tests {
     use super::*;
     use quorate_host::rehearsal::{Fault, FaultKind, Verdict};
+    use quorate_store::Store;
     use quorate_types::Index;
 
     #[test]
     fn only_a_backup_during_a_hold_makes_a_recovery_warn() {
         let [data, backup] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let states = KeptStates::beside(&data.path().join("program"));
+        let states = Store::at(data.path()).states();
         let lost = Verdict::Failed(Fault::of_program(FaultKind::LostData, String::new()));
         for hold in [None, Hold::after(None, lost, Index(1))] {
             Hold::store(hold.as_ref(), data.path(), CheckpointKind::Plain).unwrap();

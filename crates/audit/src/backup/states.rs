@@ -6,13 +6,11 @@ mod tests;
 use super::{NEW_BACKUP_HINT, failure};
 use crate::{Error, Listener, overlay};
 use quorate_config::{Config, is_external};
-use quorate_host::{
-    DEPLOY_MISSING,
-    program::states::{KeptStates, PackedState, StateFile},
-};
+use quorate_host::DEPLOY_MISSING;
 use quorate_ledger::Log;
 use quorate_node::backup::{BackupError, Contents, Folders, states_in};
 use quorate_proof::Entry;
+use quorate_store::states::{KeptStates, PackedState, StateFile};
 use quorate_types::{Digest, Index, ReplicaId, UnixMillis};
 use serde::Serialize;
 use std::{fmt, path::Path};

@@ -140,8 +140,10 @@ impl Audit {
     /// Describes the machine's files that have changed since the replica's program used them.
     fn system_changes(&self) -> Option<String> {
         let config = files::load_config_for_log(self.config.as_deref()?).ok()?;
-        let changes =
-            quorate_node::backup::versions_in(&config.data()).all_system_changes(config.program()?);
+        let changes = quorate_host::program::SystemChanges::since_first_runs(
+            &quorate_node::backup::versions_in(&config.data()),
+            config.program()?,
+        );
         changes.warning(true).map(|warning| warning.reason)
     }
 

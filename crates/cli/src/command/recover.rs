@@ -23,16 +23,16 @@ use quorate_config::{
         late::LateMember,
     },
 };
-use quorate_host::program::{
-    states::StateFile,
-    versions::{ProgramVersions, UNKNOWN_FIRST},
-};
 use quorate_ledger::{FileDisk, Log, Owner};
 use quorate_node::{
     ReplaySettings,
     backup::{self, BackupError, Folders},
 };
 use quorate_proof::PolicyChain;
+use quorate_store::{
+    states::StateFile,
+    versions::{ProgramVersions, UNKNOWN_FIRST},
+};
 use quorate_types::{Digest, ReplicaId, StableCertificate};
 use quorate_version::{Profile, Version};
 use serde_json::json;
@@ -409,11 +409,12 @@ fn unhashed_warnings(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_store::Store;
 
     #[test]
     fn a_replay_without_a_saved_first_version_needs_the_backups() {
         let home = tempfile::tempdir().unwrap();
-        let store = ProgramVersions::beside(&home.path().join("program"));
+        let store = Store::at(home.path()).versions();
         let console = Console::new(crate::console::OutputFormat::Text);
         let (first, _is_new) = store.add("run", None).unwrap();
         assert_eq!(first_of_backup(&store, &console).unwrap_err().code, first_version::CODE);
@@ -424,7 +425,7 @@ mod tests {
     #[test]
     fn unhashed_parts_are_named_unless_the_operator_supplied_them() {
         let home = tempfile::tempdir().unwrap();
-        let store = ProgramVersions::beside(&home.path().join("program"));
+        let store = Store::at(home.path()).versions();
         let versions = ["run", "run 2", "run 3"].map(|line| store.add(line, None).unwrap().0);
         let [first, later, _fully_hashed] = versions;
         for version in [first, later] {

@@ -3,8 +3,8 @@
 use super::refusal;
 use crate::Failure;
 use quorate_config::init::ProgramSetup;
-use quorate_host::program::versions::check_files_of_image;
 use quorate_image::{RootArchive, check_ports};
+use quorate_store::versions::check_files_of_image;
 use quorate_version::{EnvFile, ProfileChange};
 use std::path::Path;
 

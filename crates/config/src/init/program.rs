@@ -2,8 +2,8 @@
 
 use super::{ClusterPlan, InitError, PROGRAM_CALL_TIMEOUT_MS, make_folder, unwritable};
 use crate::config::{InstanceTable, ShareVersions};
-use quorate_host::program::copy_portably;
 use quorate_image::{RootArchive, VersionChange};
+use quorate_store::versions::linked::copy_portably;
 use quorate_version::{DumpRules, DumpScript, FilesError, Mechanism, Profile, Readiness};
 use std::{
     collections::BTreeMap,

@@ -6,14 +6,7 @@
 
 use crate::{
     call::instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
-    program::{
-        Program, ProgramError, ProgramPlan, report,
-        states::{
-            DumpOrder, KeptStates, NextState, PackedState, StartPoint, kept_layer::KeptLayer,
-            served::ServedFiles,
-        },
-        versions::ProgramVersions,
-    },
+    program::{Program, ProgramError, ProgramPlan, report},
     status::{
         full_disk::{DiskMargin, is_server_error},
         state_loss::StateLoss,
@@ -21,9 +14,16 @@ use crate::{
     switching::{file_checks::FileChecks, run_blocking, saving::SaveAttempts},
 };
 use bytes::Bytes;
+use quorate_replica::checkpoints::PackedState;
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob, InstanceProblem},
     units::Position,
+};
+use quorate_store::{
+    states::{
+        DumpOrder, KeptStates, NextState, StartPoint, kept_layer::KeptLayer, served::ServedFiles,
+    },
+    versions::ProgramVersions,
 };
 use quorate_system::room::Room;
 use quorate_types::{Call, Digest, Index, Response, UnixMillis};
@@ -89,7 +89,7 @@ impl SequencerHost {
         versions_of: Option<PathBuf>,
         on_event: Arc<dyn Fn(HostEvent) + Send + Sync>,
     ) -> io::Result<Self> {
-        let states = KeptStates::beside(&plan.home);
+        let states = plan.store().states();
         states.open().map_err(io::Error::other)?;
         let runtime = Program::runtime()?;
         let (work, queue) = unbounded_channel();
@@ -104,7 +104,9 @@ impl SequencerHost {
             plan,
             rules,
             states: states.clone(),
-            source: versions_of.as_deref().map(ProgramVersions::beside),
+            source: versions_of
+                .as_deref()
+                .map(|home| quorate_store::Store::of_program(home).versions()),
             start: None,
             client: None,
             files: Files::Unknown,
@@ -380,7 +382,7 @@ impl SequencerInstance {
             report::warn_of_old_rules(self.states.versions(), &start.version);
         }
         self.files = Files::Unused;
-        let plan = self.states.plan(start, &self.plan);
+        let plan = self.plan.at(&self.states, start);
         self.process = Program::new(plan.ok_or(StateLoss::MissingVersion(start.version))?);
         self.checks.on_start();
         let address = self.process.restart().await?;
@@ -482,7 +484,7 @@ fn find_start(
     previous: Option<StartPoint>,
 ) -> Result<StartPoint, FilesError> {
     let Some(source) = source else { return states.refresh_start_point(previous, &plan.version) };
-    let start = states.refresh_start_point(previous, &source.first_plan(plan).version)?;
+    let start = states.refresh_start_point(previous, &plan.first(source).version)?;
     states.versions().copy_version(source, &start.version)?;
     Ok(start)
 }

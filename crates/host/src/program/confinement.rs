@@ -11,10 +11,7 @@ pub(super) mod environment;
 pub mod machine;
 mod secret_links;
 
-use super::{
-    ProgramPlan,
-    versions::{ProgramVersions, image::ImageStart, linked},
-};
+use super::ProgramPlan;
 use quorate_gateway::{SandboxGap, SandboxStatus};
 use quorate_sandbox::{
     Author, KernelFeatures,
@@ -25,6 +22,7 @@ use quorate_sandbox::{
         network::NetworkPlace,
     },
 };
+use quorate_store::versions::{image::ImageStart, linked};
 use quorate_types::Digest;
 use quorate_version::Mechanism;
 use std::{
@@ -74,10 +72,7 @@ pub(super) fn sandbox_of(
 
 /// Returns the part of the sandbox that decides on paths.
 fn sandbox_with_paths(plan: &ProgramPlan) -> io::Result<Sandbox> {
-    let root = plan
-        .rules()
-        .unpacked_root()
-        .map(|root| ProgramVersions::beside(&plan.home).roots().files(root));
+    let root = plan.rules().unpacked_root().map(|root| plan.store().versions().roots().files(root));
     let files = plan.version.files.as_ref().map(absolute).transpose()?;
     let linked_files = files.as_deref().map(linked::folder_of);
     let linked = plan.secret_folders.link_targets(&plan.home)?;
@@ -105,7 +100,7 @@ pub(super) fn access_of(plan: &ProgramPlan) -> io::Result<AccessList> {
 impl ProgramPlan {
     /// Returns what this machine enforces for a stored version, or else for the plan's own.
     pub fn sandbox_status(&self, version: Option<Digest>) -> io::Result<SandboxStatus> {
-        let stored = version.and_then(|it| ProgramVersions::beside(&self.home).rules_of(&it));
+        let stored = version.and_then(|it| self.store().versions().rules_of(&it));
         let has_own_network = stored.as_ref().unwrap_or(self.rules()).has_own_network();
         let kernel = KernelFeatures::get()?;
         let status = kernel.status(&self.exceptions.with_environment()?, has_own_network);

@@ -1,6 +1,6 @@
 //! Lists the files with an instance's output.
 
-use super::{ProgramPlan, states::running_rules};
+use super::ProgramPlan;
 use quorate_version::layout;
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ impl OutputFiles {
     /// Returns those of a replica with this configured program.
     #[must_use]
     pub fn of(plan: &ProgramPlan) -> Self {
-        let subnet = running_rules(plan).subnet();
+        let subnet = plan.running_rules().subnet();
         let own = (subnet.program.unwrap_or(OWN_NAME.to_owned()), layout::log(&plan.home));
         let with_log = |name: String| (name.clone(), layout::further_log(&plan.home, &name));
         Self {

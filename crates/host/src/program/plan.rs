@@ -1,12 +1,11 @@
 //! Says which program to run, and how.
 
-use super::files::file_times::{DatingRules, FileTimes};
 use crate::agreed::AgreedValues;
 use quorate_sandbox::{Author, NoticeBoard, SandboxExceptions};
+use quorate_store::{files::file_times::FileTimes, states::InheritedFiles};
 use quorate_types::Index;
 use quorate_version::{
-    Behaviour, DumpRules, Mechanism, OneOff, Profile, Readiness, Version,
-    rules::mechanism::AGREED_HOME,
+    Behaviour, Mechanism, Profile, Readiness, Version, rules::mechanism::AGREED_HOME,
 };
 use std::{
     path::{Path, PathBuf},
@@ -95,16 +94,8 @@ impl ProgramPlan {
     }
 
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
-        let behaviour = self.rules().behaviour();
-        let Behaviour {
-            keeps_set_times, dates_python, dates_touched_files, dates_all_files, ..
-        } = behaviour;
-        let rules =
-            DatingRules { keeps_set_times, dates_python, dates_touched_files, dates_all_files };
-        let times = FileTimes::watch(&self.home, start, rules);
-        let times =
-            times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;
-        Some(if behaviour.has_equal_files { times.with_user_home(&self.home) } else { times })
+        let times = FileTimes::of_program(&self.home, start, self.rules().behaviour());
+        times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()
     }
 }
 
@@ -147,19 +138,4 @@ pub struct SecretFolders {
     pub keys: Vec<PathBuf>,
     /// Only links directly in these count, because a program controls deeper ones.
     pub data: Vec<PathBuf>,
-}
-
-/// The files that a program inherits from its earlier runs.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct InheritedFiles {
-    /// The folder of the kept state.
-    pub(crate) kept: PathBuf,
-    /// The files that were shipped with the previous version, or `None` if no files were kept.
-    pub(crate) shipped: Option<PathBuf>,
-    /// The outdated folder in the store that the start may use up.
-    pub(crate) spare: Option<PathBuf>,
-    /// If the files are a dump, the scripts that load it.
-    pub(crate) loaders: Option<DumpRules>,
-    /// The version's command, unless the files show its effect already.
-    pub(crate) once: Option<OneOff>,
 }

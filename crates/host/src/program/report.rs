@@ -1,11 +1,11 @@
 //! Tells operators under which rules a version runs, and what its checkpoints may lose.
 
-use super::{
+use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
+use quorate_sandbox::notices::Notices;
+use quorate_store::{
     states::KeptStates,
     versions::{NOTICES_FILE, ProgramVersions},
 };
-use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
-use quorate_sandbox::notices::Notices;
 use quorate_types::Digest;
 use quorate_version::Profile;
 use std::fs;
@@ -129,11 +129,29 @@ fn warning(code: &str, reason: &str) -> ProgramWarning {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_store::Store;
+
+    #[test]
+    fn the_status_names_a_versions_rules_and_warns_of_old_ones() {
+        let home = tempfile::tempdir().unwrap();
+        let versions = Store::at(home.path()).versions();
+        let of = |rules: Profile| {
+            let (version, _is_new) = versions.add(&rules.join("run"), None).unwrap();
+            status(&versions, Some(version), Audience::Public)
+        };
+        let oldest = of(Profile::default());
+        assert!(oldest.warnings[0].code == "program-old-folder-rules" && oldest.lacks_trace());
+        let old = of(Profile { edition: 0, ..Profile::NEWEST });
+        assert_eq!(old.warnings[0].code, "program-old-edition");
+        let newest = of(Profile::NEWEST);
+        assert_eq!((newest.agree, newest.warnings), (Profile::NEWEST.names(), Vec::new()));
+        assert!(!status(&versions, None, Audience::Public).lacks_trace(), "they may have it");
+    }
 
     #[test]
     fn the_public_learns_of_a_failed_save_but_not_the_versions_hash() {
         let home = tempfile::tempdir().unwrap();
-        let versions = ProgramVersions::beside(&home.path().join("program"));
+        let versions = Store::at(home.path()).versions();
         fs::create_dir_all(versions.path()).unwrap();
         note_not_saved(&versions, "it was killed; accept the loss: set keep_killed = \"HASH\"");
         let reason = |audience| status(&versions, None, audience).warnings.remove(0).reason;

@@ -9,6 +9,7 @@ mod jobs;
 mod mailbox;
 pub(super) mod one_off;
 pub(super) mod output;
+mod outside;
 mod own_state;
 mod part;
 mod port_watch;
@@ -27,21 +28,7 @@ pub use settling::SETTLE_FACTOR;
 pub(crate) use timeline::{ClockView, Pace, Timeline};
 pub(crate) use version_rules::VersionRules;
 
-use super::{
-    InstanceAddress, ProgramError, ProgramPlan,
-    address::AddressSearch,
-    files::file_times::FileTimes,
-    people::Users,
-    versions::{
-        ProgramVersions,
-        image::{
-            changes::Overlay,
-            further::{UsedFolders, remove_others},
-            mounted_times::MountedTimes,
-            shared,
-        },
-    },
-};
+use super::{InstanceAddress, ProgramError, ProgramPlan, address::AddressSearch, people::Users};
 use crate::{
     agreed::{self, AgreedValues},
     program::confinement::machine,
@@ -50,6 +37,15 @@ use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart};
 use quorate_sandbox::{Notice, messages::GuardMessage, sandbox::stop::Stopped};
+use quorate_store::{
+    files::file_times::FileTimes,
+    versions::image::{
+        changes::Overlay,
+        further::{UsedFolders, remove_others},
+        mounted_times::MountedTimes,
+        shared,
+    },
+};
 use quorate_system::blocking;
 use quorate_types::{Digest, UnixMillis};
 use quorate_version::{
@@ -95,7 +91,7 @@ impl ProgramPlan {
         }
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
-        let store = ProgramVersions::beside(&self.home);
+        let store = self.store().versions();
         store.add_configured_inputs(&self.version)?;
         let inputs = store.prepare_inputs(&self.version)?;
         self.create_folder(self.start_time())?;
@@ -121,7 +117,7 @@ impl ProgramPlan {
 
     /// Returns the overlays of its images, once it has started. `next` is the version that follows.
     pub(crate) fn overlays(&self, next: &Digest) -> Result<Vec<Overlay>, ProgramError> {
-        let store = ProgramVersions::beside(&self.home);
+        let store = self.store().versions();
         let parts_of = |plan: &Self| {
             store.prepare_inputs(&plan.version).map(|inputs| Part::all_of(plan, inputs))
         };
@@ -389,7 +385,7 @@ impl Program {
         }
         self.allow_exits();
         if self.plan.rules().image.is_some() {
-            machine::note_overlay(&ProgramVersions::beside(&self.plan.home));
+            machine::note_overlay(&self.plan.store().versions());
         }
         info!(at = %address, "the service's program runs");
         let guard = self.guard_id().filter(|_guard| self.wiring.is_on_machine());

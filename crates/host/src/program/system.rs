@@ -3,17 +3,14 @@
 //! The tracer reports the paths. A thread hashes those that the sandbox opens to the program, so
 //! neither a program nor another member's backup can have a key hashed.
 
-use super::{
-    ProgramPlan,
-    plan::SystemWatch,
-    versions::{
-        ProgramVersions,
-        system_record::{RECORD_FILE, Sighting, SystemRecord},
-    },
-};
+use super::{ProgramPlan, plan::SystemWatch};
 use quorate_gateway::ProgramWarning;
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_sandbox::sandbox::access::AccessList;
+use quorate_store::versions::{
+    ProgramVersions,
+    system_record::{RECORD_FILE, Sighting, SystemRecord},
+};
 use quorate_system::{
     entries::hash_file,
     files::{ignore_not_found, write},
@@ -162,21 +159,21 @@ impl SystemWatch {
     }
 }
 
-impl ProgramVersions {
+impl SystemChanges {
     /// Returns what had changed at a version's last start, since its last checkpoint.
-    pub fn system_changes(&self, version: Option<Digest>) -> SystemChanges {
+    pub fn at_last_start(versions: &ProgramVersions, version: Option<Digest>) -> SystemChanges {
         let bytes =
-            version.and_then(|version| fs::read(self.folder(&version).join(CHANGED_FILE)).ok());
+            version.and_then(|version| fs::read(versions.folder(&version).join(CHANGED_FILE)).ok());
         SystemChanges(serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default())
     }
 
     /// Returns what has changed since any version first ran. This writes nothing.
-    pub fn all_system_changes(&self, plan: &ProgramPlan) -> SystemChanges {
+    pub fn since_first_runs(versions: &ProgramVersions, plan: &ProgramPlan) -> SystemChanges {
         let mut changed = BTreeSet::new();
-        for version in self.all() {
-            let Some(plan) = self.plan_of(&version, FIRST_INDEX, plan) else { continue };
+        for version in versions.all() {
+            let Some(plan) = plan.of_version(versions, &version, FIRST_INDEX) else { continue };
             let machine = Machine { plan, access: OnceCell::new() };
-            let mut record = SystemRecord::read(&self.folder(&version).join(RECORD_FILE));
+            let mut record = SystemRecord::read(&versions.folder(&version).join(RECORD_FILE));
             changed.extend(record.start_at(FIRST_INDEX, &|path, last| machine.look(path, last)));
         }
         SystemChanges(changed.into_iter().collect())
@@ -186,7 +183,7 @@ impl ProgramVersions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::states::tests::Fixture;
+    use crate::program::fixture::Fixture;
 
     #[test]
     fn a_large_file_is_hashed_again_once_it_has_changed() {

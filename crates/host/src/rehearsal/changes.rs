@@ -5,9 +5,13 @@ use super::{
     routes::DiscardedRoutes,
     stage::{ChangedFiles, OutsideFile},
 };
-use crate::program::{
-    Listing, Overlay, OwnFile, ProgramPlan,
-    files::{has_pid_name, is_cache},
+use crate::program::ProgramPlan;
+use quorate_store::{
+    files::local::{has_pid_name, is_cache},
+    versions::image::{
+        changes::{Listing, Overlay},
+        own_files::OwnFile,
+    },
 };
 use quorate_types::Digest;
 use quorate_version::layout::ROOTS;

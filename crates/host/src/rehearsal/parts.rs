@@ -11,16 +11,10 @@ use super::{
     survey::{REPEAT_DELAY_S, Survey},
     verdict::Verdict,
 };
-use crate::{
-    CallHistory, CallRules, FAILURES_OF_OUTAGE, InstanceMetrics,
-    program::{
-        ProgramPlan,
-        states::{ScratchFiles, StartPoint},
-        versions::ProgramVersions,
-    },
-};
+use crate::{CallHistory, CallRules, FAILURES_OF_OUTAGE, InstanceMetrics, program::ProgramPlan};
 use quorate_ledger::Disk;
 use quorate_replica::{answers::is_unanswered, instance::CallLog as _};
+use quorate_store::states::{StartPoint, scratch::ScratchFiles};
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Digest, Index, UnixMillis};
 use quorate_version::Profile;
@@ -51,7 +45,7 @@ pub struct RehearsalParts<D> {
 
 impl<D: Disk> RehearsalParts<D> {
     pub(super) fn remove_files(&self) {
-        if let Err(error) = ScratchFiles::remove(&self.plan) {
+        if let Err(error) = ScratchFiles::remove(&self.plan.home) {
             warn!(%error, code = "program-files", "a rehearsal's files may remain");
         }
     }
@@ -110,7 +104,7 @@ impl<D: Disk> RehearsalParts<D> {
     ) -> Result<Verdict, String> {
         let end = end.max(last.next);
         let new = version.unwrap_or(last.version);
-        let versions = ProgramVersions::beside(&self.plan.home);
+        let versions = self.plan.store().versions();
         let rules_of = |version| versions.rules_of(&version).ok_or("a version is missing");
         let rules = [rules_of(last.version)?, rules_of(new)?];
         if !rules.iter().all(Profile::can_be_sealed) {
@@ -193,7 +187,7 @@ impl<D: Disk> RehearsalParts<D> {
             new,
             is_new_version: change.is_new_version,
             asks_dump: change.asks_dump,
-            files: ScratchFiles::new(&self.plan, last.clone(), (end, time))
+            files: ScratchFiles::new(&self.plan.home, last.clone(), (end, time))
                 .map_err(|error| error.to_string())?,
             plan: &self.plan,
             last,

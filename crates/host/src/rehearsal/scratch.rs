@@ -10,11 +10,7 @@ use super::{
 use crate::{
     CallHistory, CallRules, DiskMargin, PAUSE_MAX, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     call::instance::SLOW_TIMEOUT_FACTOR,
-    program::{
-        Program, ProgramError, ProgramPlan, ScriptFailure,
-        states::{ScratchFiles, StartPoint},
-        versions::ProgramVersions,
-    },
+    program::{Program, ProgramError, ProgramPlan, ScriptFailure},
     status::{first_instance::ReplayLessons, full_disk::is_server_error, state_loss::StateLoss},
     switching::saving::try_stop,
 };
@@ -22,8 +18,12 @@ use quorate_gateway::Audience;
 use quorate_ledger::Disk;
 use quorate_proof::sha256;
 use quorate_sandbox::{
-    Notice, OUTSIDE_CALL,
+    Author, Notice, NoticeBoard, OUTSIDE_CALL,
     sandbox::{guard::NOT_CONFINED, stop::Stopped},
+};
+use quorate_store::{
+    files::bytes_in,
+    states::{StartPoint, scratch::ScratchFiles},
 };
 use quorate_types::{Call, Digest, Exchange, Index, Request, Response, UnixMillis};
 use std::{ops::Range, sync::Arc, time::Duration};
@@ -117,16 +117,28 @@ impl<D> Scratch<'_, D> {
         let Some((writer, next)) = self.files.due_for(self.new, self.asks_dump) else {
             return Ok(());
         };
-        let mut program = Program::new(self.check_room(self.files.plan_of_saved(writer))?);
+        let mut program = Program::new(self.plan_at(&self.files.saved(writer))?);
         let saved = program.save_dump(&next).await;
         saved.map_err(|error| blame(&error, true, &program))?;
         self.files.keep_dump(next.dump).map_err(doubt)
     }
 
-    fn check_room(&self, plan: Option<ProgramPlan>) -> Result<ProgramPlan, Setback> {
-        let plan = plan.ok_or_else(|| doubt("a version is missing"))?;
-        let has_room = self.disk.has_room_for(ScratchFiles::bytes_of(&plan));
-        if has_room { Ok(plan) } else { Err(doubt(NO_ROOM)) }
+    /// Returns how a scratch instance starts from this point, if the disk has room for its files.
+    fn plan_at(&self, start: &StartPoint) -> Result<ProgramPlan, Setback> {
+        let stored = self.plan.at(&self.plan.store().states(), start);
+        let mut plan = ProgramPlan {
+            home: self.files.home.clone(),
+            author: Author::Rehearser,
+            inherits: self.files.inherited(start),
+            system: None,
+            notices: NoticeBoard::reporting_to(drop),
+            ..stored.ok_or_else(|| doubt("a version is missing"))?
+        };
+        // The live instance competes with it.
+        plan.saving.script_doublings = 1;
+        let kept = plan.inherits.as_ref().map(|inherits| &inherits.kept);
+        let bytes = kept.or(plan.version.files.as_ref()).map_or(0, |folder| bytes_in(folder));
+        if self.disk.has_room_for(bytes) { Ok(plan) } else { Err(doubt(NO_ROOM)) }
     }
 
     fn version(&self, side: Side) -> Digest {
@@ -229,25 +241,26 @@ impl<D: Disk> Stage for Scratch<'_, D> {
     async fn move_switch(&mut self, end: u64) -> Result<(), Setback> {
         self.stop().await;
         self.folders = None;
-        ScratchFiles::remove(self.plan).map_err(doubt)?;
+        ScratchFiles::remove(&self.plan.home).map_err(doubt)?;
         self.entries.end = end;
         self.time = self.history.time_before(Index(end)).ok_or_else(|| doubt(UNREADABLE))?;
         let switch = (Index(end), self.time);
-        self.files = ScratchFiles::new(self.plan, self.last.clone(), switch).map_err(doubt)?;
+        self.files =
+            ScratchFiles::new(&self.plan.home, self.last.clone(), switch).map_err(doubt)?;
         Ok(())
     }
 
     async fn start(&mut self, origin: Origin) -> Result<(), Setback> {
         self.stop().await;
-        let plan = match origin {
-            Origin::LastState => self.files.plan_of_last(),
+        let start = match origin {
+            Origin::LastState => self.files.last.clone(),
             Origin::Saved(side) => {
                 self.dump_if_due().await?;
-                self.files.plan_of_saved(self.version(side))
+                self.files.saved(self.version(side))
             }
-            Origin::Empty(side) => self.files.plan_of_empty(self.version(side)),
+            Origin::Empty(side) => self.files.empty(self.version(side)),
         };
-        let mut plan = self.check_room(plan)?;
+        let mut plan = self.plan_at(&start)?;
         // The live instance competes with it.
         plan.start_timeout *= 2;
         let start_timeout = plan.start_timeout;
@@ -265,7 +278,7 @@ impl<D: Disk> Stage for Scratch<'_, D> {
         {
             return Err(blame(&error, true, &program));
         }
-        let logged = ProgramVersions::beside(&self.plan.home).rules_of(&self.old);
+        let logged = self.plan.store().versions().rules_of(&self.old);
         program.take_users_of(&logged.ok_or_else(|| doubt("a version is missing"))?);
         let client = ServiceInstance::new(address, self.rules.clone());
         self.folders =

@@ -33,12 +33,10 @@
 //! plain checkpoint, if one is due. That wait doubles each time, up to 64 minutes, so that a slow
 //! member's vote arrives in time at last. A dump resets it.
 
-use crate::{
-    LaterEpochs,
-    program::{ProgramPlan, states::StartPoint, versions::ProgramVersions},
-};
+use crate::{LaterEpochs, program::ProgramPlan};
 use quorate_proof::{ChainRules, Policy, sha256};
 use quorate_replica::{deploy, epochs::committee_of, instance::FIRST_INDEX};
+use quorate_store::states::StartPoint;
 use quorate_types::{Acceptance, Committee, Digest, Exchange, Index, ReplicaId, Signature, Tally};
 
 /// What the replicas answer to an acceptance for a deployment that is not open.
@@ -161,7 +159,7 @@ impl CheckpointRule {
     }
 
     pub(crate) fn at(start: &StartPoint, plan: &ProgramPlan) -> Self {
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = plan.store().versions();
         let interval = versions.interval_of(&start.version, plan.checkpoint_entries);
         Self::of(start.next, interval, versions.needs_checkpoint_votes(&start.version))
     }
@@ -212,7 +210,7 @@ impl CheckpointRule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LaterEpoch, program::states::tests::Fixture};
+    use crate::{LaterEpoch, program::fixture::Fixture};
     use quorate_proof::{PolicyTree, Strict};
     use quorate_types::{Response, Salt};
 

@@ -9,11 +9,7 @@ use super::{checkpoint_rule::Electorate, history::CallHistory, version_schedule:
 use crate::{
     call::instance::ServiceInstance,
     layer2::Unbatcher,
-    program::{
-        InstanceAddress, MailSpool, Program, ProgramError, ProgramPlan,
-        files::{can_clone, reserve},
-        states::{StartPoint, StrandedFiles, served::ServedFiles},
-    },
+    program::{InstanceAddress, Program, ProgramError, ProgramPlan},
     status::{
         dump_status::FailedDump,
         metrics::{InstanceMetrics, InstanceProblem},
@@ -26,6 +22,11 @@ use quorate_replica::{
     instance::{CallLog as _, HarmlessReads, InstanceTracker},
     mail,
     ticks::is_tick,
+};
+use quorate_store::{
+    MailSpool,
+    files::{can_clone, reserve},
+    states::{StartPoint, dropped::stranded::StrandedFiles, served::ServedFiles},
 };
 use quorate_types::{Call, Index, Request, Response};
 use quorate_version::{FilesError, Mechanism, route};
@@ -89,7 +90,7 @@ impl OwnProgram {
         read_routes: Vec<String>,
         metrics: Arc<InstanceMetrics>,
     ) -> Self {
-        let spool = MailSpool::beside(&plan.home);
+        let spool = plan.store().mail();
         spool.remove_unfinished();
         Self {
             schedule: VersionSchedule::new(plan.clone(), members),
@@ -564,7 +565,8 @@ impl OwnProgram {
     fn connect(&self, address: InstanceAddress, instance: &mut ServiceInstance) {
         self.metrics.publish_address(&address);
         self.metrics.publish_health(self.process.health());
-        self.metrics.publish_stranded(StrandedFiles::of(self.process.plan()));
+        let plan = self.process.plan();
+        self.metrics.publish_stranded(StrandedFiles::of(&plan.version, &plan.home));
         if let Some(pause) = self.metrics.switch.on_started()
             && pause > SLOW_PAUSE
             && !self.schedule.start_point().is_some_and(StartPoint::is_dump)

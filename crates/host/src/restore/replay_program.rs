@@ -3,18 +3,17 @@
 use super::checkpoint_rule::{CheckpointRule, CheckpointVote};
 use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
-    program::{
-        InstanceAddress, Program, ProgramPlan,
-        confinement::machine,
-        states::{KeptStates, NextState, OpenState, StartPoint, StateFile, kept_layer::KeptLayer},
-        versions::ProgramVersions,
-    },
+    program::{InstanceAddress, Program, ProgramPlan, confinement::machine},
     status::state_loss::StateLoss,
     switching::{dumping, saving::SaveAttempts},
 };
 use quorate_proof::Policy;
 use quorate_rollup::units::Position;
 use quorate_sandbox::Author;
+use quorate_store::{
+    states::{KeptStates, NextState, OpenState, StartPoint, StateFile, kept_layer::KeptLayer},
+    versions::ProgramVersions,
+};
 use quorate_types::{Digest, Index, UnixMillis};
 use quorate_version::FilesError;
 use std::{collections::BTreeMap, path::PathBuf};
@@ -57,14 +56,14 @@ fn problem_of_tool(loss: StateLoss) -> InstanceProblem {
 impl ReplayProgram {
     /// Stores the program's files, without starting it.
     pub fn new(plan: ProgramPlan) -> Result<Self, InstanceProblem> {
-        let start = KeptStates::beside(&plan.home).start_point(&plan.version).map_err(problem)?;
+        let start = plan.store().states().start_point(&plan.version).map_err(problem)?;
         Ok(Self::at(start, plan))
     }
 
     fn at(start: StartPoint, plan: ProgramPlan) -> Self {
         Self {
             checkpoints: CheckpointRule::at(&start, &plan),
-            states: KeptStates::beside(&plan.home),
+            states: plan.store().states(),
             start,
             plan,
             dump: None,
@@ -119,7 +118,7 @@ impl ReplayProgram {
         replica: &ProgramPlan,
         audited: Option<ProgramVersions>,
     ) -> Result<(), InstanceProblem> {
-        let own = ProgramVersions::beside(&replica.home);
+        let own = replica.store().versions();
         if let Some(first) = own.stored_first()
             && !self.plan.version.is_named()
         {
@@ -181,7 +180,7 @@ impl ReplayProgram {
     /// Starts the program from its last checkpoint. Returns where it listens.
     pub async fn restart(&mut self) -> Result<InstanceAddress, InstanceProblem> {
         self.dump_if_due().await?;
-        let plan = self.states.plan(self.dump.as_ref().unwrap_or(&self.start), &self.plan);
+        let plan = self.plan.at(&self.states, self.dump.as_ref().unwrap_or(&self.start));
         let plan = plan.ok_or_else(|| StateLoss::MissingVersion(self.start.version).problem())?;
         let process =
             self.process.get_or_insert_with(|| Program::new(ProgramPlan { system: None, ..plan }));
@@ -292,7 +291,7 @@ impl ReplayProgram {
             let saved = saving.stop(&mut process, version, time, ("the log's end", &disk)).await;
             return saved.map_err(problem_of_tool);
         }
-        let plan = self.states.plan(&self.start, &self.plan);
+        let plan = self.plan.at(&self.states, &self.start);
         let plan = plan.ok_or_else(|| StateLoss::MissingVersion(version).problem())?;
         Program::new(plan).fill_folder().await.map_err(|error| StateLoss::Program(error).problem())
     }

@@ -6,7 +6,7 @@
 use super::history::CallHistory;
 use crate::{
     LaterEpochs,
-    program::{ProgramPlan, states::KeptStates},
+    program::ProgramPlan,
     status::{
         findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
         metrics::InstanceMetrics,
@@ -23,6 +23,7 @@ use quorate_replica::{
     retries::Retries,
     was_called,
 };
+use quorate_store::states::KeptStates;
 use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Request};
 use std::{
@@ -110,7 +111,7 @@ impl ReplayReview {
             named_path: None,
             next_tick: Instant::now(),
             quorum: plan.quorum,
-            checkpoints: program.map(|plan| KeptStates::beside(&plan.home)),
+            checkpoints: program.map(|plan| plan.store().states()),
             configured_interval: program.and_then(|plan| plan.checkpoint_entries),
             details_path,
             metrics,

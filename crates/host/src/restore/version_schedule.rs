@@ -23,10 +23,7 @@ use crate::{
     DiskMargin,
     agreed::AgreedValues,
     layer2::Unbatcher,
-    program::{
-        Program, ProgramError, ProgramPlan, ScriptFailure, report,
-        states::{DumpOrder, KeptStates, NextState, StartPoint},
-    },
+    program::{Program, ProgramError, ProgramPlan, ScriptFailure, report},
     status::state_loss::StateLoss,
     switching::{dumping, file_checks::FileChecks, run_blocking, saving::SaveAttempts},
 };
@@ -38,6 +35,7 @@ use quorate_replica::{
     was_called,
 };
 use quorate_rollup::units::Position;
+use quorate_store::states::{DumpOrder, KeptStates, NextState, StartPoint};
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -95,7 +93,7 @@ struct DueSwitch {
 
 impl VersionSchedule {
     pub(crate) fn new(plan: ProgramPlan, members: Electorate) -> Self {
-        let states = KeptStates::beside(&plan.home);
+        let states = plan.store().states();
         states.remove_unfinished();
         Self {
             plan,
@@ -142,7 +140,7 @@ impl VersionSchedule {
     /// Returns how to start the program from that point.
     pub(crate) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
         let start = self.start_point().ok_or(StateLoss::NotStarted)?;
-        self.states.plan(start, &self.plan).ok_or(StateLoss::MissingVersion(start.version))
+        self.plan.at(&self.states, start).ok_or(StateLoss::MissingVersion(start.version))
     }
 
     /// Whether the program must start from a dump of the state at that point.
@@ -523,7 +521,7 @@ async fn resume_layer(layer2: &mut Unbatcher, start: StartPoint) -> Result<(), S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LaterEpoch, program::states::tests::Fixture};
+    use crate::{LaterEpoch, program::fixture::Fixture};
     use quorate_proof::{PolicyTree, Strict};
 
     /// A schedule that has scanned an epoch's end, before the next epoch is known.

@@ -4,13 +4,14 @@ use super::{
     failed_calls::FailedCalls,
     pacing::{PAUSE_MAX, Pacing},
 };
-use crate::program::{ProgramPlan, states::StartPoint};
+use crate::program::ProgramPlan;
 use quorate_replica::{
     ExecutionRules,
     difference::{Difference, Parts},
     differing_answer,
     shed::{ShedRequests, Treatment},
 };
+use quorate_store::states::StartPoint;
 use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Response};
 use std::{

@@ -12,12 +12,17 @@ use super::{
     timer_status::TimerStatus,
     vote_status::VoteStatus,
 };
-use crate::program::{Health, InstanceAddress};
-use crate::{CheckpointStatus, DiskMargin, SwitchTime, program::states::StrandedFiles};
+use crate::{
+    CheckpointStatus, DiskMargin, SwitchTime,
+    program::{Health, InstanceAddress},
+};
 use quorate_gateway::{Audience, DifferenceStatus, Problem, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
-use quorate_system::metrics::Counter;
-use quorate_system::{locked, metrics::Exposition};
+use quorate_store::states::dropped::stranded::StrandedFiles;
+use quorate_system::{
+    locked,
+    metrics::{Counter, Exposition},
+};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
 use std::{
     path::PathBuf,

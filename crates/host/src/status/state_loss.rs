@@ -4,9 +4,10 @@ use super::metrics::InstanceProblem;
 use crate::{
     agreed::AgreedError,
     call::instance::NoAnswer,
-    program::{Program, ProgramError, versions::UNKNOWN_FIRST},
+    program::{Program, ProgramError},
 };
 use quorate_replica::{difference::Difference, instance::Mismatch};
+use quorate_store::versions::UNKNOWN_FIRST;
 use quorate_types::{Digest, Index};
 use std::time::Duration;
 use thiserror::Error;

@@ -6,12 +6,10 @@
 use super::run_blocking;
 use crate::{
     DiskMargin,
-    program::{
-        Program, ProgramPlan,
-        states::{KeptStates, StartPoint},
-    },
+    program::{Program, ProgramPlan},
     status::state_loss::StateLoss,
 };
+use quorate_store::states::{KeptStates, StartPoint};
 
 /// Returns the pending dump from which the program starts, or `None` if the state is not due. The
 /// program's folder must be disposable. `plan` is the program as it is configured.
@@ -27,7 +25,7 @@ pub(crate) async fn dump_if_due(
             return Err(StateLoss::MissingVersion(version));
         }
     }
-    let writing = states.plan_of_writer(start, writer, plan);
+    let writing = plan.at(states, &start.with_version(writer));
     let saved =
         Program::new(writing.ok_or(StateLoss::MissingVersion(writer))?).save_dump(&next).await;
     // A full disk may cut a dump short.

@@ -4,10 +4,8 @@
 //! that were just written. An instance that waits for something does not repeat the checks.
 
 use super::run_blocking;
-use crate::{
-    program::states::{KeptStates, StartPoint},
-    status::state_loss::StateLoss,
-};
+use crate::status::state_loss::StateLoss;
+use quorate_store::states::{KeptStates, StartPoint};
 use quorate_types::Digest;
 use quorate_version::FilesError;
 use std::mem::take;
@@ -130,7 +128,7 @@ impl FileChecks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::states::tests::Fixture;
+    use crate::program::fixture::Fixture;
     use std::fs;
 
     #[tokio::test]

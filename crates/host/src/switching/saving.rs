@@ -10,7 +10,7 @@
 
 use crate::{
     DiskMargin,
-    program::{Program, ProgramPlan, error::quote_output, report, versions::ProgramVersions},
+    program::{Program, ProgramPlan, error::quote_output, report},
     status::state_loss::StateLoss,
 };
 use quorate_sandbox::sandbox::stop::Stopped;
@@ -57,7 +57,7 @@ impl SaveAttempts {
         let rules = program.plan().rules();
         let waits = rules.behaviour().waits_for_save;
         let grace = if waits { self.needed.max(saving.timeout) } else { OLD_TIMEOUT };
-        let versions = ProgramVersions::beside(&program.plan().home);
+        let versions = program.plan().store().versions();
         let (stopped, output) = program.stop_after_saving(time, grace).await;
         disk.check_after()?;
         let exited_before = self.exited_before.take();
@@ -121,7 +121,7 @@ pub(crate) async fn try_stop(
 
 /// Whether the files of a stop that was not clean are kept anyway.
 fn is_tolerated(stopped: Stopped, plan: &ProgramPlan, version: Digest, disk: &DiskMargin) -> bool {
-    let versions = ProgramVersions::beside(&plan.home);
+    let versions = plan.store().versions();
     let is_unusual =
         disk.check_before().is_err() || report::has_stopped_cleanly(&versions, &version);
     let named = plan.saving.keep_killed.as_ref();

@@ -10,7 +10,7 @@ use quorate_client::Endpoint;
 use quorate_crypto::{Role, SecretKey};
 use quorate_host::{
     CallHistory, Host, HostParts, InstanceState, ResetMethod, ReviewPlan, ServiceInstance,
-    Unbatcher, program::states::PackedState,
+    Unbatcher,
 };
 use quorate_ledger::{Log, MemoryDisk, Owner};
 use quorate_proof::{
@@ -24,6 +24,7 @@ use quorate_rollup::{
     message::{OVERDUE_HEADER, PREFIX},
     rules::LayerRules,
 };
+use quorate_store::states::PackedState;
 use quorate_types::{
     Acceptance, Call, Chain, Digest, Epoch, Exchange, FaultModel, Index, LogItem, Opening,
     ReplicaId, Request, Response, Salt, Signature, Slot, UnixMillis,

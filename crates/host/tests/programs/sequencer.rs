@@ -4,12 +4,13 @@ use crate::{
     TIMEOUT,
     site::{GENESIS, Site, call_rules, request},
 };
-use quorate_host::{HostEvent, SequencerHost, program::states::PackedState};
+use quorate_host::{HostEvent, SequencerHost};
 use quorate_rollup::{
     layered::{ProgramLayer, next_position},
     port::{InstanceEvent, InstanceJob},
     units::Position,
 };
+use quorate_store::states::PackedState;
 use quorate_types::{Call, Digest, Index, UnixMillis};
 use std::sync::{
     Arc,

@@ -4,10 +4,11 @@ use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules,
     agreed::{AgreedValues, read_program_secret, save_program_secret},
-    program::{ProgramPlan, states::KeptStates},
+    program::ProgramPlan,
 };
 use quorate_proof::{ChainRules, Coverage};
 use quorate_sandbox::{Notice, NoticeBoard, SandboxExceptions};
+use quorate_store::states::KeptStates;
 use quorate_types::{Digest, Request, Salt, UnixMillis};
 use quorate_version::{Readiness, Version};
 use std::{fs, path::PathBuf};
@@ -93,7 +94,7 @@ impl Site {
     }
 
     pub(crate) fn states(&self) -> KeptStates {
-        KeptStates::beside(&self.plan().home)
+        self.plan().store().states()
     }
 
     /// Stores a version, as a deployment does.

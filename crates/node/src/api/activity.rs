@@ -2,7 +2,6 @@
 
 use super::backend::Node;
 use quorate_gateway::{Activity, CheckpointVotes};
-use quorate_host::program::versions::ProgramVersions;
 use std::collections::BTreeMap;
 
 impl Node {
@@ -20,7 +19,7 @@ impl Node {
 
     fn open_commands(&self) -> BTreeMap<String, String> {
         let Some(plan) = self.readable_program() else { return BTreeMap::new() };
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = plan.store().versions();
         let accepted = self.deployments().accepted.into_values().map(|vote| vote.version);
         let with_command = |version| {
             let command = versions.rules_of(&version)?.once?;

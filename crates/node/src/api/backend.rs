@@ -30,10 +30,7 @@ use quorate_gateway::{
 };
 use quorate_host::{
     InstanceState, READ_ROUTE_WRITES,
-    program::{
-        ProgramPlan, SystemChanges, report,
-        versions::{ProgramVersions, UNKNOWN_FIRST},
-    },
+    program::{ProgramPlan, SystemChanges, report},
     rehearsal::Rehearser,
 };
 use quorate_ledger::FileDisk;
@@ -43,6 +40,7 @@ use quorate_replica::{
     ReplicaStatus, Reply, Ticket,
     reads::{ReadSubmission, is_eligible},
 };
+use quorate_store::versions::UNKNOWN_FIRST;
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt, Tally};
 use quorate_version::route;
@@ -399,8 +397,8 @@ impl Node {
     }
 
     fn system_changes(&self) -> Option<SystemChanges> {
-        let store = ProgramVersions::beside(&self.readable_program()?.home);
-        Some(store.system_changes(self.status.instance()?.version()))
+        let store = self.readable_program()?.store().versions();
+        Some(SystemChanges::at_last_start(&store, self.status.instance()?.version()))
     }
 
     pub(super) fn instance(&self, audience: Audience) -> Option<InstanceStatus> {
@@ -425,7 +423,7 @@ impl Node {
             *reason += &format!("\nThe likely cause: {}", changes.reason);
         }
         let mut rules = self.readable_program().map(|plan| {
-            let store = ProgramVersions::beside(&plan.home);
+            let store = plan.store().versions();
             let version = instance.version();
             let mut rules = report::status(&store, version, audience);
             rules.checkpoint_entries =

@@ -18,12 +18,13 @@ use crate::{
     tasks::Tasks,
 };
 use quorate_gateway::{codes, wait_for_response};
-use quorate_host::{ResetMethod, agreed::read_program_secret, program::states::KeptStates};
+use quorate_host::{ResetMethod, agreed::read_program_secret};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_rollup::base::{
     server::{BaseServer, CHECKPOINT_PART_BYTES, ServerEffect, ServerInput, Work},
     wire::{FromReplica, ToReplica},
 };
+use quorate_store::states::KeptStates;
 use quorate_types::{Proven, Refusal, Request};
 use removals::Removals;
 use std::{
@@ -203,6 +204,6 @@ impl Node {
         let ResetMethod::Program(plan) = self.config.instance()?.reset.as_ref()? else {
             return None;
         };
-        Some(KeptStates::beside(&plan.home))
+        Some(plan.store().states())
     }
 }

@@ -3,16 +3,14 @@
 
 use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
-use quorate_host::{
-    Compared, DEPLOY_MISSING, InstanceState,
-    program::states::{KeptStates, LastSwitch},
-};
+use quorate_host::{Compared, DEPLOY_MISSING, InstanceState};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
     CheckpointSync, FetchEffect, InstanceProgress, MissingVersion, PART_BYTES, PERIOD_MS,
     PackedState, StateMessage, StoredStates, SyncEffect, SyncInput, Vouched,
     signatures::SignatureCollector,
 };
+use quorate_store::states::{KeptStates, LastSwitch};
 use quorate_system::locked;
 use quorate_types::{Committee, Index, ReplicaId};
 use quorate_version::FilesError;
@@ -51,7 +49,7 @@ impl Checkpoints {
     /// state before it knows that the program has checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let (plan, has_layer2) = (config.program()?, !config.layer2().is_empty());
-        let states = KeptStates::beside(&plan.home);
+        let states = plan.store().states();
         Some(Self::new(
             states,
             config.me(),

@@ -26,14 +26,12 @@ use budget::{Budget, DumpPause};
 use deadline::{Deadline, Prospect};
 use quorate_host::{
     CheckpointKind, CheckpointVote, InstanceMetrics, InstanceState,
-    program::{
-        ProgramPlan,
-        states::{DumpCause, KeptStates},
-    },
+    program::ProgramPlan,
     rehearsal::{DiscardedRoutes, Hold, Rehearser, Verdict},
 };
 use quorate_ledger::FileDisk;
 use quorate_replica::{instance::FIRST_INDEX, reads::probe};
+use quorate_store::states::DumpCause;
 use quorate_system::clock::wall_clock;
 use quorate_types::{Digest, Index, UnixMillis};
 use round::{Round, Situation, Track};
@@ -175,7 +173,7 @@ impl Voter<'_> {
     /// Pauses dumps after one that the log has given up, until members can sign a later state.
     fn follow_given_up_dumps(&mut self, round: &Round) {
         let has_ended = |pause: &mut DumpPause| {
-            let offered = KeptStates::beside(&self.plan.home).offered();
+            let offered = self.plan.store().states().offered();
             offered.last().is_some_and(|state| state.next >= pause.entry)
         };
         if let Some(dump) = self.instance.dumps.take_given_up() {
@@ -191,7 +189,7 @@ impl Voter<'_> {
     async fn begin_round(&mut self) -> Round {
         let start = self.instance.last_start();
         let since = start.map_or(FIRST_INDEX, |(since, _version)| since);
-        let states = KeptStates::beside(&self.plan.home);
+        let states = self.plan.store().states();
         let versions = states.versions();
         let version = start.map_or(Digest::ZERO, |(_since, version)| version);
         let interval = versions.interval_of(&version, self.plan.checkpoint_entries).unwrap_or(0);

@@ -21,14 +21,11 @@ use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{Audience, NewVersion, RemovedFiles, StagedVersion, UnusedStart};
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
-    program::{
-        ProgramError, ProgramPlan, machine,
-        states::KeptStates,
-        versions::{Hints, ProgramVersions},
-    },
+    program::{ProgramError, ProgramPlan, machine},
 };
 use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
+use quorate_store::versions::{Hints, ProgramVersions};
 use quorate_system::clock::wall_clock;
 use quorate_types::{Acceptance, Digest, PublicKey, Refusal, Signature};
 use quorate_version::{DumpScript, EnvFile, OneOff, Profile, ProfileChange};
@@ -235,7 +232,7 @@ impl Node {
         });
         let current = self.status.instance().and_then(|instance| instance.version());
         let Deployments { version: last, count, .. } = self.deployments();
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = plan.store().versions();
         let voter = (self.config.me(), self.config.committee());
         let accepted = accepted_by_correct_member(&self.deployments(), voter);
         let (version, is_new) = if let Some(once) = one_off_in(new) {
@@ -299,7 +296,7 @@ impl Node {
         staged: &mut StagedVersion,
     ) -> Result<(), Refusal> {
         (staged.start, staged.removes) = self.check_switch(plan, version, new, deployments).await?;
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = plan.store().versions();
         if new.accept {
             staged.rehearsal = self.rehearse(&versions, version, new, deployments).await?;
         } else if let Some(running) = self.status.instance().and_then(|it| it.version()) {
@@ -326,8 +323,7 @@ impl Node {
             return Ok(Default::default());
         }
         let Some(instance) = self.status.instance() else { return Ok(Default::default()) };
-        let running =
-            RunningStart::new(self, instance, KeptStates::beside(&plan.home), deployments);
+        let running = RunningStart::new(self, instance, plan.store().states(), deployments);
         let check = |is_undone| check_dropped((plan, instance), version, is_undone, &new.discard);
         let start = match running.review(version, new.unchecked).await? {
             Review::HasServed => None,

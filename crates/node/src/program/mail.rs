@@ -17,7 +17,6 @@ mod relay;
 use crate::api::backend::Node;
 use office::{Event, Office, Task};
 use quorate_crypto::Cosigner;
-use quorate_host::program::MailSpool;
 use quorate_replica::mail::Note;
 use quorate_system::locked;
 use relay::Relay;
@@ -41,7 +40,7 @@ pub(crate) async fn send_mail(node: Node, cosigner: Cosigner) {
     let Some(plan) = node.config.program().filter(|_plan| node.config.joining().is_none()) else {
         return;
     };
-    let spool = MailSpool::beside(&plan.home);
+    let spool = plan.store().mail();
     while !spool.path().exists() {
         sleep(PERIOD * 2).await;
     }

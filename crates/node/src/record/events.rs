@@ -2,7 +2,7 @@
 
 use super::masking::masked_command;
 use quorate_config::MembershipConfig;
-use quorate_host::{CheckpointKind, CheckpointVote, program::versions::ProgramVersions};
+use quorate_host::{CheckpointKind, CheckpointVote};
 use quorate_proof::{ChainRules, Entry, EntryKind, PolicyChain, SignatureCheck as _, Strict};
 use quorate_replica::{
     acceptance::SignedScope,
@@ -10,6 +10,7 @@ use quorate_replica::{
     epochs::Approvals,
     mail::{Note, Progress},
 };
+use quorate_store::versions::ProgramVersions;
 use quorate_types::{Acceptance, Exchange};
 
 /// What it takes to understand a log's events.

@@ -6,13 +6,13 @@ use super::{
     signers::{Organisations, Signer},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_host::program::versions::ProgramVersions;
 use quorate_proof::{
     ChainRules, CommentKind, Entry, EntryKind, PolicyChain, RequestRules, passing::FIRST_ANSWER,
 };
 use quorate_replica::{
     answers::is_reserved, mail::Note, outbox::OutboxRequest, reads::is_start_probe, ticks::is_tick,
 };
+use quorate_store::versions::ProgramVersions;
 use quorate_system::text::utc;
 use quorate_types::{Exchange, Request, UnixMillis};
 use serde_json::{Value, json};

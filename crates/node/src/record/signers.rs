@@ -5,11 +5,11 @@
 //! names in `organisations.json`: each key with a list of its names.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_host::program::versions::ProgramVersions;
 use quorate_proof::{
     client_signature::signs_header,
     users::{SIGNED_USER, is_name},
 };
+use quorate_store::Store;
 use quorate_system::files;
 use quorate_types::Request;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ impl Organisations {
     #[must_use]
     pub fn in_folder(folder: &Path) -> Self {
         let mut all = Self::in_file(folder);
-        let versions = ProgramVersions::beside(&folder.join("program"));
+        let versions = Store::at(folder).versions();
         let rules = versions.all().into_iter().filter_map(|it| versions.rules_of(&it)?.users);
         for (name, organisation) in rules.flat_map(|users| users.organisations) {
             for key in organisation.keys {

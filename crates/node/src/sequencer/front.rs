@@ -13,16 +13,14 @@ use quorate_gateway::{
     Audience, NewVersion, Sequencer, SequencerOperations, SequencerPage, SequencerResponse,
     StagedVersion, codes,
 };
-use quorate_host::{
-    DiskMargin,
-    program::{self, versions::ProgramVersions},
-};
+use quorate_host::{DiskMargin, program};
 use quorate_proof::{Policy, PolicyChain};
 use quorate_rollup::{
     record::RequestId,
     sequencer::{InstanceStatus, RequestStatus, Role, SequencerStatus, unconfirmed},
     signatures::ClientSignatures,
 };
+use quorate_store::versions::ProgramVersions;
 use quorate_types::{Committee, Refusal, Request, Wire as _};
 use serde_json::json;
 use std::{ops::Deref, sync::Arc, time::Duration};
@@ -119,7 +117,10 @@ impl Front {
             let version = status.sequencer.instance.and_then(|it| it.version);
             let rules = instance.rules.insert(program::report::status(versions, version, audience));
             let names_paths = audience != Audience::Public;
-            rules.warnings.extend(versions.system_changes(version).warning(names_paths));
+            rules.warnings.extend(
+                quorate_host::program::SystemChanges::at_last_start(versions, version)
+                    .warning(names_paths),
+            );
             rules.warnings.extend(self.disk_margin.warning());
         }
         Ok(page(200, JSON, json!(report.shown_to(audience)).to_string()))

@@ -25,15 +25,16 @@ use quorate_config::{
     Config,
     data::{DataFolder, RESTORE_LABEL},
 };
-use quorate_host::program::{
-    states::{KeptStates, StateFile},
-    versions::ProgramVersions,
-};
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, Repeats, SnapshotError, Snapshots,
 };
 use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict};
 use quorate_replica::Snapshot;
+use quorate_store::{
+    Store,
+    states::{KeptStates, StateFile},
+    versions::ProgramVersions,
+};
 use quorate_system::files::Staging;
 use quorate_types::{Head, Index, LogItem, Opening, Slot, StableCertificate};
 use quorate_version::FilesError;
@@ -384,12 +385,12 @@ fn append_recovery(
 
 /// Returns the store of a program's versions in a data folder or a backup.
 pub fn versions_in(folder: &Path) -> ProgramVersions {
-    ProgramVersions::beside(&folder.join("program"))
+    Store::at(folder).versions()
 }
 
 /// Returns the program's kept states in a data folder or a backup.
 pub fn states_in(folder: &Path) -> KeptStates {
-    KeptStates::beside(&folder.join("program"))
+    Store::at(folder).states()
 }
 
 /// Refuses a folder that is not empty.

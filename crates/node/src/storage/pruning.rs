@@ -22,18 +22,19 @@ mod status;
 pub(crate) use erasure::{Errand, probe_path};
 pub(crate) use status::PruningStatus;
 
-use crate::record::Organisations;
-use crate::{peers::checkpoints::Checkpoints, storage::log_writer::LogWriter};
+use crate::{
+    peers::checkpoints::Checkpoints, record::Organisations, storage::log_writer::LogWriter,
+};
 use erasure::{Deadline, Overdue};
 use limits::{KeepLimits, Needed};
 use quorate_config::Config;
-use quorate_host::program::states::ExportFolder;
 use quorate_ledger::{
     DiskError, FileDisk, LogError, LogReader,
     archive::{self, ArchiveError, ArchiveReader},
 };
 use quorate_proof::PolicyChain;
 use quorate_replica::{Snapshot, entries::is_stripped};
+use quorate_store::states::ExportFolder;
 use quorate_system::clock::wall_clock;
 use quorate_types::{FaultModel, Index};
 use status::Obstacle;

@@ -12,11 +12,14 @@ use super::{
 };
 use crate::error::RunError;
 use quorate_config::{SequencerConfig, data::RESTORE_LABEL};
-use quorate_host::program::states::{CopiedVersions, KeptStates};
 use quorate_ledger::{
     DiskError, FileDisk, LoadedSnapshot, Owner, SnapshotError, SnapshotWarning, Snapshots,
 };
 use quorate_rollup::{sequencer::Checkpoint, units::Position};
+use quorate_store::{
+    Store,
+    states::{CopiedVersions, KeptStates},
+};
 use quorate_system::files::Staging;
 use quorate_types::{ReplicaId, Slot};
 use std::{fs, io, path::Path};
@@ -102,11 +105,11 @@ fn unwritable(folder: &Path) -> impl Fn(io::Error) -> DiskError {
 }
 
 fn own_store(config: &SequencerConfig) -> Option<KeptStates> {
-    config.program.as_ref().map(|program| KeptStates::beside(&program.plan.home))
+    config.program.as_ref().map(|program| program.plan.store().states())
 }
 
 fn store_in(folder: &Path) -> KeptStates {
-    KeptStates::beside(&folder.join("program"))
+    Store::at(folder).states()
 }
 
 fn copy_store(from: &KeptStates, to: &KeptStates) -> Result<CopiedVersions, RunError> {

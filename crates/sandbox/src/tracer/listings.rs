@@ -47,7 +47,7 @@ struct Listing {
     number: u64,
     /// The folder's device and inode.
     folder: [u64; 2],
-    entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
 }
 
 pub(super) struct Listings {

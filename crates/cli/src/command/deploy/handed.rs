@@ -5,8 +5,8 @@
 
 use crate::{Failure, files, setup::refusal};
 use quorate_gateway::NewVersion;
-use quorate_host::program::versions::ProgramVersions;
 use quorate_image::RootArchive;
+use quorate_store::Store;
 use quorate_system::files::{give_to_owner, make_folder};
 use std::{
     io,
@@ -42,7 +42,7 @@ impl Handed {
         archives: impl Iterator<Item = &'a RootArchive>,
         request: &mut NewVersion,
     ) -> Result<(), Failure> {
-        let store = ProgramVersions::beside(home);
+        let store = Store::of_program(home).versions();
         let at_store = |error| Failure::file(store.path(), &error);
         let folder = std::path::absolute(store.handover_folder()).map_err(at_store)?;
         if !store.path().is_dir() {

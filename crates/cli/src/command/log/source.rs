@@ -9,12 +9,12 @@ use quorate_audit::{
     search::Source,
 };
 use quorate_config::Config;
-use quorate_host::program::versions::ProgramVersions;
 use quorate_node::{
     backup::versions_in,
     record::{Organisations, RowMaker},
 };
 use quorate_proof::PolicyChain;
+use quorate_store::versions::ProgramVersions;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]

@@ -1,7 +1,7 @@
 //! A split or a recovery clones a running program, with the random bytes that it has in memory.
 
 use crate::config::Config;
-use quorate_host::{CheckpointKind, program::states::KeptStates, rehearsal::Hold};
+use quorate_host::{CheckpointKind, rehearsal::Hold};
 
 /// Layer 2 switches by positions, which no epoch names.
 pub(super) fn is_possible(config: &Config) -> bool {
@@ -15,7 +15,9 @@ pub(super) fn is_set(after: &Config) -> bool {
 /// Warns of a split after which both halves may hand out the same tokens.
 pub(super) fn split_warning(config: &Config, halves: &[Config]) -> Option<String> {
     let plan = config.program()?;
-    let interval = KeptStates::beside(&plan.home)
+    let interval = plan
+        .store()
+        .states()
         .stated_interval(plan.rules().checkpoint_entries.or(plan.checkpoint_entries));
     let cure = if !halves.iter().all(is_set) {
         "the proposal does not restart it, so propose again from an upgraded replica that runs it"
@@ -30,7 +32,7 @@ pub(super) fn split_warning(config: &Config, halves: &[Config]) -> Option<String
 
 /// Warns of a split whose restart is known to lose data.
 pub(super) fn hold_warning(config: &Config, halves: &[Config]) -> Option<String> {
-    let since = KeptStates::beside(&config.program()?.home).kept_entry().unwrap_or_default();
+    let since = config.program()?.store().states().kept_entry().unwrap_or_default();
     let reason = Hold::read(&config.data(), CheckpointKind::Plain, since)?.reason();
     let restarts = halves.iter().any(is_set);
     restarts

@@ -8,7 +8,6 @@ use crate::{
     },
     member::{MemberFile, organisation},
 };
-use quorate_host::program::states::running_rules;
 use quorate_proof::{GroupId, NextEpoch, TenantRule, epochs::EpochKind};
 use quorate_replica::epochs::departure::enough_stay;
 use quorate_types::{FaultModel, ReplicaId};
@@ -115,7 +114,7 @@ fn children(config: &Config) -> Result<[GroupId; 2], ConfigError> {
 }
 
 fn check_sends_nothing(config: &Config) -> Result<(), ConfigError> {
-    if config.program().is_some_and(|plan| running_rules(plan).check_group().is_err()) {
+    if config.program().is_some_and(|plan| plan.running_rules().check_group().is_err()) {
         return Err(refused("a service with --mail cannot split: both halves would send its mail"));
     }
     let reason = "a group with an outbox cannot split: both halves would run each of its jobs";

@@ -1,7 +1,8 @@
 //! Checks that this machine offers what a version needs.
 
-use crate::program::{ProgramError, files::file_times, versions::ProgramVersions};
+use crate::program::ProgramError;
 use quorate_sandbox::{KernelFeatures, sandbox::kernel::Probe, threads};
+use quorate_store::{files::file_times, versions::ProgramVersions};
 use quorate_system::{entries, locked};
 use quorate_version::{FilesError, Mechanism, Profile};
 use rustix::process::{Resource, getrlimit};
@@ -129,7 +130,7 @@ static OVERLAY_STORES: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 /// Checks that an image could write to this store's file system.
 pub fn check_overlay(versions: &ProgramVersions) -> Result<(), FilesError> {
     let probe = || {
-        let folder = versions.store.unfinished_folder()?;
+        let folder = versions.scratch_folder()?;
         fs::create_dir(&folder)?;
         let outcome = Probe::Image.run_in_child_at(Some(&folder));
         entries::remove_written(&folder).and(outcome)?.map(drop).map_err(io::Error::other)

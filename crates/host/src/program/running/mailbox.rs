@@ -7,12 +7,10 @@
 //! edition 6 on, the ID of a further image's mail comes from the last call that followed a rest.
 
 use super::Program;
-use crate::{
-    agreed::ProgramSecret,
-    program::{MailSpool, SpooledMail},
-};
+use crate::agreed::ProgramSecret;
 use quorate_replica::mail::MailId;
 use quorate_sandbox::mail_file::{MailFile, WrittenMail};
+use quorate_store::{MailSpool, SpooledMail};
 use quorate_types::{Call, Index, UnixMillis};
 use quorate_version::FilesError;
 use ring::hmac;
@@ -165,13 +163,14 @@ impl Program {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_store::Store;
     use std::{collections::BTreeSet, path::PathBuf};
 
     /// Takes calls with their entries, a `+` if they begin during a job, and mails between them.
     /// One to `w` is a worker's. Returns the IDs.
     fn ids_of(steps: &str) -> Vec<MailId> {
         let folder = tempfile::tempdir().unwrap();
-        let spool = MailSpool::beside(&folder.path().join("program"));
+        let spool = Store::at(folder.path()).mail();
         let file = MailFile::create(folder.path()).unwrap();
         let mut sink = MailFile::open(&file.path()).unwrap();
         let mut mailbox = Mailbox::new(file, None);
@@ -202,7 +201,7 @@ mod tests {
     fn a_mail_has_the_same_ids_whenever_it_is_collected_but_only_after_its_call_is_confirmed() {
         let spooled = [false, true].map(|is_eager| {
             let folder = tempfile::tempdir().unwrap();
-            let spool = MailSpool::beside(&folder.path().join("program"));
+            let spool = Store::at(folder.path()).mail();
             let file = MailFile::create(folder.path()).unwrap();
             let mut sink = MailFile::open(&file.path()).unwrap();
             let mut mailbox = Mailbox::new(file, None);

@@ -1,11 +1,8 @@
 //! Reads and writes what the replica itself keeps in a program's state.
 
 use super::{VersionRules, further::FurtherImages};
-use crate::program::{
-    ProgramPlan,
-    people::CookieTable,
-    versions::image::{carried::CarriedFiles, own_files::OwnFile},
-};
+use crate::program::{ProgramPlan, people::CookieTable};
+use quorate_store::versions::image::{carried::CarriedFiles, own_files::OwnFile};
 use quorate_system::locked;
 use quorate_types::UnixMillis;
 use quorate_version::FilesError;

@@ -10,20 +10,7 @@ use super::{
 use crate::{
     agreed::{self, AgreedError, NodeQuotes, PreparedCommand},
     program::{
-        ProgramError, ProgramPlan,
-        confinement::environment,
-        files,
-        plan::InheritedFiles,
-        states::folder,
-        versions::{
-            PreparedInputs,
-            image::{
-                ImageStart, OutsideWrites, ServiceStart,
-                carried::{CarriedFiles, WorkerFiles},
-                changes::Overlay,
-                further::{self, FurtherStart},
-            },
-        },
+        ProgramError, ProgramPlan, confinement::environment, running::outside::OutsideWrites,
     },
 };
 use quorate_sandbox::{
@@ -39,6 +26,20 @@ use quorate_sandbox::{
         stop::restore_stop_signal,
     },
     timer_file::TimerFile,
+};
+use quorate_store::{
+    files,
+    states::{InheritedFiles, folder},
+    versions::{
+        image::{
+            ImageStart,
+            carried::{CarriedFiles, WorkerFiles},
+            changes::Overlay,
+            further::{self, FurtherStart},
+            service::ServiceStart,
+        },
+        inputs::PreparedInputs,
+    },
 };
 use quorate_system::Child;
 use quorate_types::UnixMillis;

@@ -6,16 +6,14 @@ use super::{
     restarts::Restartable,
     timeline::{Timeline, with_timers},
 };
-use crate::program::{
-    ProgramError,
-    versions::image::{OutsideWrites, carried::WorkerFiles},
-};
+use crate::program::{ProgramError, running::outside::OutsideWrites};
 use quorate_sandbox::{
     clock_file::ClockFile,
     messages::GuardMessage,
     port::ProgramPorts,
     sandbox::{self, stop::Stopped},
 };
+use quorate_store::versions::image::carried::WorkerFiles;
 use quorate_system::Child;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use std::{fs, path::PathBuf, time::Duration};

@@ -4,16 +4,14 @@
 //! `note` the data before such a `save`, and `compare` it after the `load`.
 
 use super::{Health, Program, part::Part, timeline::with_timers, wiring::Wiring};
-use crate::program::{
-    ProgramError, ProgramPlan, ScriptFailure, files,
-    versions::{
-        ProgramVersions,
-        image::further::{UsedFolders, remove_others},
-    },
-};
+use crate::program::{ProgramError, ProgramPlan, ScriptFailure};
 use quorate_sandbox::{
     Author,
     sandbox::{guard::NOT_CONFINED, stop::Stopped},
+};
+use quorate_store::{
+    files,
+    versions::image::further::{UsedFolders, remove_others},
 };
 use quorate_system::room::Room;
 use quorate_version::{DumpRules, DumpScript, FilesError, Profile, parse_digest};
@@ -52,7 +50,7 @@ impl Program {
         self.run_scripts(&parts, &next.dump.clone().unwrap_or_default(), "save").await?;
         let next = next.clone();
         let remove = move |plan: &ProgramPlan| {
-            let bundle = ProgramVersions::beside(&plan.home).bundle_of(&next)?;
+            let bundle = plan.store().versions().bundle_of(&next)?;
             let used = UsedFolders::before_start(&next, bundle.as_ref());
             Ok(remove_others(&plan.home, &used, plan.start_time())?)
         };
@@ -80,7 +78,7 @@ impl Program {
             let Some(hash) = scripts.get(&part.name).and_then(|hash| parse_digest(hash)) else {
                 continue;
             };
-            let script = ProgramVersions::beside(&self.plan.home).read_script(&hash)?;
+            let script = self.plan.store().versions().read_script(&hash)?;
             // The checker's file would change a real dump's hash, through which old logs replay.
             let checker = script.checker().filter(|_checker| self.plan.author == Author::Rehearser);
             let mut runs = vec![(script, verb)];

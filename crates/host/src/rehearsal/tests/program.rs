@@ -1,7 +1,6 @@
 //! A stage whose programs are functions of their files and their memory.
 
 use super::request;
-use crate::program::Content;
 use crate::rehearsal::{
     kinds::Kind,
     marks::is_write,
@@ -11,6 +10,7 @@ use crate::rehearsal::{
     verdict::Verdict,
 };
 use quorate_proof::sha256;
+use quorate_store::versions::image::changes::Content;
 use quorate_types::{Exchange, Index, Request, Response};
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -2,6 +2,7 @@ use super::*;
 use quorate_crypto::{Cosigner, ReplicaKeys};
 use quorate_proof::{Policy, sha256};
 use quorate_replica::checkpoints::signatures::{StateSignatures, statement};
+use quorate_store::Store;
 use quorate_types::FaultModel;
 
 fn members() -> (Policy, Vec<Cosigner>) {
@@ -28,7 +29,7 @@ impl Cluster {
             let home = folder.path().join("program");
             let states = match texts.get(i) {
                 Some(text) => KeptStates::kept_for_test(&home, 9, text),
-                None => KeptStates::beside(&home),
+                None => Store::of_program(&home).states(),
             };
             std::fs::create_dir_all(folder.path().join("versions")).unwrap();
             let me = ReplicaId(i.try_into().unwrap());

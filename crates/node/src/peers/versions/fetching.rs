@@ -1,13 +1,7 @@
 //! Performs the effects of a [`VersionFetch`], and tells operators how far it has come.
 
 use crate::{link::Links, status::NodeStatus};
-use quorate_host::{
-    DEPLOY_MISSING, InstanceMetrics,
-    program::{
-        ProgramPlan,
-        versions::{IncomingPiece, ProgramVersions, UNKNOWN_FIRST},
-    },
-};
+use quorate_host::{DEPLOY_MISSING, InstanceMetrics, program::ProgramPlan};
 use quorate_replica::checkpoints::{
     PERIOD_MS,
     versions::{
@@ -15,6 +9,7 @@ use quorate_replica::checkpoints::{
     },
 };
 use quorate_sandbox::KernelFeatures;
+use quorate_store::versions::{IncomingPiece, ProgramVersions, UNKNOWN_FIRST};
 use quorate_types::{Committee, Digest, ReplicaId};
 use quorate_version::FilesError;
 use std::{
@@ -57,7 +52,7 @@ pub(super) struct FetchDriver {
 
 impl FetchDriver {
     pub(super) fn new(plan: &ProgramPlan, committee: Committee, links: Links) -> Self {
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = plan.store().versions();
         Self {
             plan: Arc::new(plan.clone()),
             lacks_first_name: !plan.version.is_named() && !versions.has_defaults_of_peers(),

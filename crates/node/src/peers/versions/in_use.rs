@@ -2,10 +2,11 @@
 //! decide, and those that kept states name. A store also holds versions that were never decided.
 
 use crate::status::NodeStatus;
-use quorate_host::program::{ProgramPlan, states::KeptStates};
+use quorate_host::program::ProgramPlan;
 use quorate_ledger::{FileDisk, LogError, LogReader};
 use quorate_proof::ChainRules;
 use quorate_replica::{Deployments, deploy};
+use quorate_store::states::KeptStates;
 use quorate_system::locked;
 use quorate_types::{Digest, Index};
 use std::{
@@ -36,7 +37,7 @@ impl VersionsInUse {
         status: &Arc<NodeStatus>,
     ) -> Self {
         Self {
-            states: KeptStates::beside(&plan.home),
+            states: plan.store().states(),
             chain,
             log: log.clone(),
             status: Arc::clone(status),

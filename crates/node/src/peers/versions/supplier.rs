@@ -1,10 +1,8 @@
 //! Answers the peers' questions about versions, and sends them parts. It blocks on files.
 
-use quorate_host::program::{
-    ProgramPlan,
-    versions::{OpenPiece, ProgramVersions},
-};
+use quorate_host::program::ProgramPlan;
 use quorate_replica::checkpoints::versions::{NoOffer, Offer, PieceName, VersionMessage, Wanted};
+use quorate_store::versions::{OpenPiece, ProgramVersions};
 use quorate_system::locked;
 use quorate_types::Digest;
 use quorate_version::Readiness;
@@ -37,7 +35,7 @@ impl Supplier {
         is_in_use: impl Fn(&Digest) -> bool + Send + Sync + 'static,
     ) -> Self {
         Self {
-            versions: ProgramVersions::beside(&plan.home),
+            versions: plan.store().versions(),
             readiness: plan.readiness.clone(),
             may_send,
             is_in_use: Box::new(is_in_use),
@@ -104,11 +102,12 @@ impl Supplier {
 mod tests {
     use super::*;
     use quorate_replica::checkpoints::versions::Piece;
+    use quorate_store::Store;
 
     #[test]
     fn only_a_version_in_use_is_sent_and_only_if_the_operator_allows_that() {
         let folder = tempfile::tempdir().unwrap();
-        let versions = ProgramVersions::beside(&folder.path().join("program"));
+        let versions = Store::at(folder.path()).versions();
         let [decided, proposed] = ["one", "two"].map(|line| versions.add(line, None).unwrap().0);
         for (version, may_send, refusal) in [
             (decided, true, None),

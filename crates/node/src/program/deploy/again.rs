@@ -1,6 +1,7 @@
 //! Stores the copy of the running version that an operator asks for.
 
-use quorate_host::{DEPLOY_MISSING, program::versions::ProgramVersions};
+use quorate_host::DEPLOY_MISSING;
+use quorate_store::versions::ProgramVersions;
 use quorate_types::{Digest, Refusal};
 use quorate_version::FilesError;
 
@@ -35,11 +36,12 @@ pub(super) fn store(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_store::Store;
 
     #[test]
     fn an_operator_who_names_the_copy_gets_no_other() {
         let folder = tempfile::tempdir().unwrap();
-        let versions = ProgramVersions::beside(&folder.path().join("program"));
+        let versions = Store::at(folder.path()).versions();
         let [first, other] = ["one", "two"].map(|line| versions.add(line, None).unwrap().0);
         let (copy, _) = store(&versions, Some(first), "").unwrap();
         let named = |running| store(&versions, running, &copy.to_string());

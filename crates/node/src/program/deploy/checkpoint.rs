@@ -16,9 +16,10 @@ use quorate_gateway::{
 };
 use quorate_host::{
     CHECKPOINT_HELD, CheckpointKind, CheckpointVote, InstanceMetrics, InstanceState,
-    program::{ProgramPlan, states::KeptStates},
+    program::ProgramPlan,
     rehearsal::{DiscardedRoutes, Doubt, FaultKind, Hold},
 };
+use quorate_store::states::KeptStates;
 use quorate_types::{Digest, Index, Refusal, ReplicaId};
 use quorate_version::parse_digest;
 
@@ -82,7 +83,7 @@ impl Node {
         if !self.config.layer2().is_empty() || self.config.joining().is_some() {
             return Ok(None);
         }
-        let states = KeptStates::beside(&plan.home);
+        let states = plan.store().states();
         let own = || {
             let (since, version) = instance.last_start()?;
             next_ticket(&states, plan, since, &version)

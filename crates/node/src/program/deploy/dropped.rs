@@ -3,12 +3,10 @@
 use super::waiting::{CATCH_UP_TIMEOUT, wait_until};
 use crate::api::backend::blocking;
 use quorate_gateway::RemovedFiles;
-use quorate_host::{
-    InstanceMetrics, InstanceState,
-    program::{
-        ProgramPlan,
-        states::{CarriedFiles, DroppedFiles, KeptStates},
-    },
+use quorate_host::{InstanceMetrics, InstanceState, program::ProgramPlan};
+use quorate_store::{
+    Store,
+    states::{CarriedFiles, DroppedFiles},
 };
 use quorate_types::{Digest, Refusal};
 use quorate_version::quote_for_shell;
@@ -35,7 +33,8 @@ pub(super) async fn check_dropped(
         program.dropped_of_newest(version).await?
     };
     check_data(&dropped, discard)?;
-    Ok(dropped.removed)
+    let removed = dropped.removed;
+    Ok(RemovedFiles { count: removed.count, bytes: removed.bytes, first: removed.first })
 }
 
 struct RunningProgram<'a> {
@@ -51,7 +50,7 @@ impl RunningProgram<'_> {
     /// A checkpoint moves the program's folder away and fills it again. Meanwhile the folder may be
     /// empty, and the newest kept state may lack a migration.
     async fn dropped_of_newest(&self, version: Digest) -> Result<DroppedFiles, Refusal> {
-        let states = KeptStates::beside(&self.plan.home);
+        let states = self.plan.store().states();
         for _attempt in 0..ATTEMPTS_MAX {
             wait_until(CATCH_UP_TIMEOUT, || self.is_in_step() || self.instance.is_broken()).await;
             let kept = states.kept_entry();
@@ -74,7 +73,7 @@ impl RunningProgram<'_> {
         let Some(running) = self.instance.version() else { return Ok(DroppedFiles::default()) };
         let home = self.plan.home.clone();
         let dropped = blocking(move || {
-            KeptStates::beside(&home).dropped_by(&version, (&home, &running), carried)
+            Store::of_program(&home).states().dropped_by(&version, (&home, &running), carried)
         });
         dropped.await?.map_err(|error| Refusal::new(500, error.code(), error.to_string()))
     }

@@ -7,9 +7,10 @@ use crate::api::backend::{Node, blocking};
 use quorate_gateway::CommandRun;
 use quorate_host::{
     DEPLOY_MISSING, InstanceState,
-    program::{OneOffResult, ProgramPlan, versions::ProgramVersions},
+    program::{OneOffResult, ProgramPlan},
 };
 use quorate_replica::{answers::is_unanswered, ticks::probe_after_command};
+use quorate_store::versions::ProgramVersions;
 use quorate_types::{Digest, Refusal};
 use quorate_version::{FilesError, OneOff};
 
@@ -64,7 +65,7 @@ impl Node {
         version: Digest,
         is_accepted: bool,
     ) -> Result<CommandRun, Refusal> {
-        let versions = ProgramVersions::beside(&plan.home);
+        let versions = plan.store().versions();
         let number =
             versions.rules_of(&version).and_then(|rules| rules.once).unwrap_or_default().number;
         let mut run = CommandRun { number, ..CommandRun::default() };
@@ -100,12 +101,13 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_store::Store;
     use quorate_version::Profile;
 
     #[test]
     fn a_late_operator_gets_the_running_command_once_and_then_a_new_one() {
         let folder = tempfile::tempdir().unwrap();
-        let versions = ProgramVersions::beside(&folder.path().join("program"));
+        let versions = Store::at(folder.path()).versions();
         let (first, _is_new) = versions.add(&Profile::NEWEST.join("run"), None).unwrap();
         let ask = |running, count, number, word: &str| {
             let once = OneOff { number, words: vec![word.to_owned()], ..OneOff::default() };

@@ -5,10 +5,10 @@ use crate::api::backend::{Node, blocking};
 use quorate_gateway::{NewVersion, ProgramWarning, Rehearsal};
 use quorate_host::{
     CheckpointKind,
-    program::versions::ProgramVersions,
     rehearsal::{DiscardedRoutes, Fault, FaultKind, Hold, Pass, Verdict},
 };
 use quorate_replica::{Deployments, deploy};
+use quorate_store::versions::ProgramVersions;
 use quorate_types::{Digest, Index, Refusal};
 
 const DROPS_DATA: &str = "deploy-drops-data";

@@ -18,11 +18,9 @@ use super::{
 };
 use crate::api::backend::{Node, blocking};
 use quorate_gateway::{Audience, UnusedStart};
-use quorate_host::{
-    DEPLOY_MISSING, InstanceMetrics, InstanceState,
-    program::states::{KeptStates, LastSwitch},
-};
+use quorate_host::{DEPLOY_MISSING, InstanceMetrics, InstanceState};
 use quorate_replica::{Deployments, reads::probe, was_called};
+use quorate_store::states::{KeptStates, LastSwitch};
 use quorate_types::{Digest, Exchange, Index, Refusal, Salt};
 use std::time::Duration;
 

@@ -7,12 +7,12 @@ use super::{
 use crate::api::{backend::Node, published::PublishedLog};
 use quorate_config::Config;
 use quorate_gateway::MailStatus;
-use quorate_host::program::{MailSpool, SpooledMail};
 use quorate_proof::Entry;
 use quorate_replica::{
     entries::is_stripped,
     mail::{LIFETIME, MailAction, MailBook, MailId, MailRecord, MailSender, Note, TransferOutcome},
 };
+use quorate_store::{MailSpool, SpooledMail};
 use quorate_system::{clock::wall_clock, files::ignore_not_found};
 use quorate_types::{Index, LogItem, UnixMillis};
 use std::{

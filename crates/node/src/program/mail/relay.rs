@@ -11,8 +11,8 @@ use lettre::{
     },
 };
 use quorate_config::Config;
-use quorate_host::program::SpooledMail;
 use quorate_replica::mail::{MailId, MailSender, Reply, Step, TransferOutcome};
+use quorate_store::SpooledMail;
 use std::{error::Error as _, fmt::Display, iter, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 
