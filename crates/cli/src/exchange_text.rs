@@ -71,6 +71,9 @@ pub(crate) fn facts_text(proven: &ProvenExchange) -> String {
 }
 
 pub(crate) fn note_limits(console: &Console, proven: &ProvenExchange) {
+    if proven.person.is_some() {
+        console.note(format_args!("note: {HEADERS_AS_SENT}"));
+    }
     if proven.ended {
         console.note(format_args!("note: {ENDED}"));
     }

@@ -42,6 +42,7 @@ async function put(key, ...flags) {
 }
 
 async function prove(index, ...flags) {
+  rmSync(path("proof.html"), { force: true });
   await quorate("log", "prove", index, "--out", "proof.html", ...CONFIG, ...flags);
   return readFileSync(path("proof.html"), "utf8");
 }

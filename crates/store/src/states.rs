@@ -85,10 +85,7 @@ use super::{store_folder::StoreFolder, versions::ProgramVersions};
 use crate::files::{copying::Holes, remove, sync_all};
 use kept_layer::KeptLayer;
 use manifest::{Form, Manifest, read_manifest, write_manifest};
-use packed::{
-    hash_entries, hash_packed, Layout, StateBytes,
-    read_head, unpack,
-};
+use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
 pub use quorate_replica::checkpoints::PackedState;
 use quorate_rollup::units::Position;
 use quorate_system::{

@@ -142,6 +142,9 @@ impl Log {
     }
 
     fn filter(&self) -> Result<Filter, Failure> {
+        if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
+            return Err(Failure::usage("arguments", "--since lies after --until"));
+        }
         let needle = |text: &String| {
             let needle = Needle::new(text, self.ignore_case);
             needle.ok_or_else(|| Failure::usage("arguments", "the text of --grep is too long"))

@@ -52,6 +52,10 @@ fn a_proof_from_an_ended_epoch_says_so_and_a_files_chain_only_extends_the_truste
             .unwrap();
         let proven = home.run("verify --policy ~/first.txt ~/proof.html").unwrap();
         assert_eq!(proven["ended"], has_ended);
+        let again =
+            home.run(&format!("log prove 1 --out ~/chain.txt --policy ~/chain.txt ~/{source}"));
+        assert!(again.unwrap_err().message.contains("exists"));
+        fs::remove_file(home.path("proof.html")).unwrap();
         let searched = home.run(&format!("log --verify --policy ~/chain.txt ~/{source}")).unwrap();
         assert_eq!(searched["ended"], has_ended);
     }

@@ -205,3 +205,28 @@ fn a_stored_script_must_keep_its_hash() {
     std::fs::write(versions.script_path(&script.hash()), "#!/bin/sh\n").unwrap();
     assert!(read().unwrap_err().contains("restore the original"));
 }
+
+#[test]
+fn a_version_of_a_later_release_gives_an_error_but_is_neither_missing_nor_damaged() {
+    let fixture = Fixture::new(&[]);
+    let (states, versions) = (&fixture.states, fixture.states.versions());
+    let text = Profile { edition: u8::MAX, ..Profile::NEWEST }.join("run");
+    let later = super::hash_version(&text, &Vec::new()).unwrap();
+    let kept = crate::states::KeptStates::kept_for_test(&fixture.plan.home, 5, "data");
+    let start = kept.start_point(&fixture.plan.version).unwrap();
+    fs::create_dir_all(versions.folder(&later).join("files")).unwrap();
+    fs::write(versions.folder(&later).join("line"), text).unwrap();
+    assert!(versions.get(&later).unwrap_err().to_string().contains("does not know the rule"));
+    assert_eq!(versions.interval_of(&later, Some(10)), None);
+    assert_eq!(versions.set_damaged_version_aside(&later), Ok(false));
+    let next = crate::states::NextState {
+        next: quorate_types::Index(6),
+        time: quorate_types::UnixMillis(6),
+        version: later,
+        layer: None,
+        dump: crate::states::DumpOrder::None,
+    };
+    states.switch(&fixture.plan.home, &start, false, &next).unwrap();
+    let error = states.start_point(&fixture.plan.version).unwrap_err();
+    assert!(error.to_string().contains("does not know the rule"), "{error}");
+}

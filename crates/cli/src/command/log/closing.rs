@@ -38,7 +38,9 @@ fn notes(search: &Search<'_>, covered: &Covered, reveals: bool) -> Vec<String> {
         ));
     }
     if search.filter.signer.is_some() || search.filter.user.is_some() {
-        notes.push("a key without exactly one name here matches no organisation's name".to_owned());
+        let note = "names match in their letter case, and only if this source knows whose key has \
+                    signed; --signer also takes a key";
+        notes.push(note.to_owned());
     }
     if !search.checks_all {
         notes.push("of the other entries only checksums were checked; --verify checks all".into());

@@ -12,8 +12,8 @@ use quorate_system::{files::write_private, text::visible};
 use quorate_types::Refusal;
 use std::path::PathBuf;
 
-const DISCLOSES: &str = "the file discloses both whole bodies, and every covered or signed header; \
-    no erasure reaches it";
+const DISCLOSES: &str = "the file discloses both whole bodies, and every covered or signed header, \
+    such as the idempotency key; no erasure reaches it";
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -24,7 +24,7 @@ const DISCLOSES: &str = "the file discloses both whole bodies, and every covered
 pub(super) struct Prove {
     /// The entry's number
     entry: u64,
-    /// The file to write
+    /// The new file to write, a web page
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -33,6 +33,10 @@ pub(super) struct Prove {
 
 impl Prove {
     pub(super) fn run(&self, console: &Console) -> Result<Exit, Failure> {
+        if self.out.symlink_metadata().is_ok() {
+            let message = format!("{} exists; name a new file", self.out.display());
+            return Err(Failure::usage("arguments", message));
+        }
         let (mut source, known) = self.source.open()?;
         let inclusion =
             source.inclusion(&known.policies, self.entry).map_err(AuditError::failure)?;

@@ -38,8 +38,10 @@ pub(super) fn run(console: &Console, policy: &PolicyFile, path: &Path) -> Result
         console.line(format_args!("{}\n{}", facts_text(&proven), exchange_text(&proven.exchange)));
     }
     if let Some(name) = organisation {
-        console
-            .note(format_args!("note: the file calls the signer {name}; only its key is proven"));
+        console.note(format_args!(
+            "note: the file calls the signer {name}, but only its key is proven; compare that with \
+             the key in `quorate status` of a member, or ask {name}"
+        ));
     }
     note_limits(console, &proven);
     Ok(Exit::Done)

@@ -164,6 +164,8 @@ fn check_record(Fixture { user, .. }: &Fixture) {
     let proven = user.line("verify --policy cluster/policy.txt proof.html").exits(0);
     assert!(proven.stdout.contains("person    ana\n") && proven.stdout.contains("| first\n"));
     assert!(proven.stderr.contains("calls the signer acme"), "{proven:?}");
+    assert!(proven.stderr.contains("only the signed person's name"), "{proven:?}");
+    log("--since 2027-01-10 --until 2027-01-09").fails(2, "arguments");
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub struct Listing {
 /// What a program finds at a path.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Content {
-    /// It has no contents.
+    /// There is no file.
     Nothing,
     /// A folder without any of the image's files.
     Emptied,
