@@ -17,31 +17,41 @@ services:
     environment: {KEY: '${KEY}'}
     volumes: [data:/data, ./dump.sh:/etc/site:ro]
   db: {x-quorate: {file: db.tar, dump: postgres}, volumes: [db:/data]}
-  worker: {x-quorate: {file: web.tar, dump: dump.sh, service-port: none}, command: /bin/sh -c :}
+  worker: {x-quorate: {file: web.tar, dump: dump.sh, service-port: none}, command: /bin/sh -c true}
 volumes: {data: , db: }
 ";
 
-/// Arguments, with the start of the hash of the table `[copy]` under editions 5 and 6.
+/// Arguments, with the start of the hash of the table `[copy]` under editions 5 and 6. Release
+/// 0.9.0 gives the former.
 const CASES: [(&str, [&str; 2]); 12] = [
-    ("--run ./a --files app", ["?", "?"]),
-    ("--run ./a --agree none --checkpoint-entries 20 --ready-output up", ["?", "?"]),
-    ("--run ./a --outbox --own-port 81 --replace-text /a (b) c --read-route /r", ["?", "?"]),
-    ("--run ./a --root root.tar --env-file .env --dump dump.sh", ["?", "?"]),
-    ("--run ./a --mail Localhost:25 --agree trace,namespaces,go", ["?", "?"]),
-    ("--image web.tar --volume /more --user 7 --service-port 81 --run serve", ["?", "?"]),
-    ("--image front=web.tar --with db=db.tar --with-run db=/bin/sh --volume db=/x", ["?", "?"]),
-    ("--image web.tar --with w=web.tar --service-port w=none", ["?", "?"]),
+    ("--run ./a --files app", ["f183c539", "73bf8c72"]),
+    ("--run ./a --agree none --checkpoint-entries 20 --ready-output up", ["0538a483", "2f240c61"]),
+    (
+        "--run ./a --outbox --own-port 81 --replace-text /a (b) c --read-route /r",
+        ["85d0282e", "8df1e502"],
+    ),
+    ("--run ./a --root root.tar --env-file .env --dump dump.sh", ["7fa24742", "eaa3a246"]),
+    ("--run ./a --mail Localhost:25 --agree trace,namespaces,go", ["08340f15", "6ea876ed"]),
+    (
+        "--image web.tar --volume /more --user 7 --service-port 81 --run serve",
+        ["84fa2774", "8af690c7"],
+    ),
+    (
+        "--image front=web.tar --with db=db.tar --with-run db=/bin/sh --volume db=/x",
+        ["90c081b6", "0acc5f33"],
+    ),
+    ("--image web.tar --with w=web.tar --service-port w=none", ["ba5e09ef", "c207c8eb"]),
     (
         "--image web.tar --with db=db.tar --dump db=postgres --dump none --dump-entries 99 \
       --checkpoint-entries 10",
-        ["?", "?"],
+        ["f0035520", "fcad6617"],
     ),
-    ("compose.yaml", ["?", "?"]),
+    ("compose.yaml", ["9dd27f6a", "dbd6f8fa"]),
     (
         "compose.yaml --checkpoint-entries 70 --dump db=none --dump web=mariadb --mail none",
-        ["?", "?"],
+        ["91f113b6", "cde8b1da"],
     ),
-    ("shop.version", ["?", "?"]),
+    ("shop.version", ["9dd27f6a", "dbd6f8fa"]),
 ];
 
 #[test]
@@ -58,8 +68,7 @@ fn init_derives_the_same_first_versions_as_earlier_releases() {
     user.line("pack compose.yaml shop.version").exits(0);
     let derive = |arguments: &str, edition: u8| {
         user.shell("rm -rf cluster");
-        user.line(&format!("init --replicas 1 --dir cluster --edition {edition} {arguments}"))
-            .exits(0);
+        user.line(&format!("init --dir cluster --edition {edition} {arguments}")).exits(0);
         let text = fs::read_to_string(user.path("cluster/r0/quorate.toml")).unwrap();
         let table = text.parse::<toml::Table>().unwrap()["copy"].to_string();
         sha256(table.as_bytes()).to_string()[..8].to_owned()
