@@ -6,7 +6,6 @@ pub(super) mod foreign_text;
 mod git;
 mod in_flight;
 pub(super) mod instance;
-pub(crate) mod listeners;
 #[cfg(test)]
 mod routes;
 mod timed;

@@ -34,7 +34,7 @@
 //! | `call` | sends one request, and normalizes its response |
 //! | [`program`] | runs a program in its sandbox, with files from its store |
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
-//! | `epochs` | tells what later members have changed |
+//! | `listeners`, `epochs` | find an instance's sockets; tell what later members have changed |
 
 pub mod agreed;
 mod call;
@@ -42,6 +42,7 @@ mod epochs;
 #[cfg(test)]
 mod fake;
 mod layer2;
+mod listeners;
 pub mod program;
 mod reads;
 pub mod rehearsal;

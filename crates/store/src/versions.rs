@@ -229,7 +229,7 @@ impl ProgramVersions {
         }
     }
 
-    /// Reads a stored version. One with rules of a later release gives an error, but is not damaged.
+    /// Reads a stored version. One of a later release gives an error, but is not damaged.
     pub fn get(&self, version: &Digest) -> Result<Version, FilesError> {
         let folder = self.folder(version);
         read_version(&folder).map_err(FilesError::at(&folder))
@@ -241,7 +241,7 @@ impl ProgramVersions {
     }
 
     /// Returns a stored version, if all its inputs are stored too.
-    pub fn get_complete(&self, version: &Digest) -> Option<Version> {
+    pub fn complete_version(&self, version: &Digest) -> Option<Version> {
         self.get(version).ok().filter(|_| self.is_complete(version))
     }
 

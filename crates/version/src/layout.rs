@@ -100,7 +100,7 @@ pub fn spare(home: &Path) -> PathBuf {
     home.join("spare")
 }
 
-/// Returns the file with the content id of each installed file.
+/// Returns the path of [`STAMPS_FILE`].
 pub fn stamps(home: &Path) -> PathBuf {
     home.join(STAMPS_FILE)
 }

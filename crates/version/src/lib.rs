@@ -1,8 +1,9 @@
 //! Says what a version of a program is, and what that program sees. It starts no process.
 //!
-//! A [`Version`] is a command line with its [`Profile`], its files and its inputs, named by one hash.
-//! The profile holds the rules under which it runs, and is written in front of the command line.
-//! It names each input by a hash: a root or an image, variables, dump scripts and a [`Bundle`].
+//! A [`Version`] is a command line with its [`Profile`], its files and its inputs, named by one
+//! hash. The profile holds the rules under which it runs, and is written in front of the command
+//! line. It names each input by a hash: a root or an image, variables, dump scripts and a
+//! [`Bundle`].
 //!
 //! - **The hash covers the stored text,** so that text is never written again from a profile.
 //! - **Old logs replay to the same answers.** Whatever a program can notice is fixed by its

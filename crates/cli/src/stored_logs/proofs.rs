@@ -24,6 +24,7 @@ fn each_kind_of_request_in_every_stored_cluster_has_a_proof() {
         let policy = config.replace("quorate.toml", "policy.txt");
         for row in BTreeMap::from_iter(rows.map(|row| (kind(row), row))).into_values() {
             for source in ["", " ~/archive"] {
+                _ = fs::remove_file(home.path("proof.html"));
                 let options = format!("--reveal --out ~/proof.html --config ~/{config}{source}");
                 let written = home.run(&format!("log prove {} {options}", row["index"]));
                 written.unwrap_or_else(|failure| panic!("{row} {failure:?}"));
@@ -48,6 +49,7 @@ fn a_proof_from_an_ended_epoch_says_so_and_a_files_chain_only_extends_the_truste
     let end = config.policies().proofs().next().unwrap().certificate.head.size;
     home.write_archive(&log, &[0, end]).unwrap();
     for (source, has_ended) in [("archive", true), ("cluster/r0/data", false)] {
+        _ = fs::remove_file(home.path("proof.html"));
         home.run(&format!("log prove 1 --out ~/proof.html --policy ~/chain.txt ~/{source}"))
             .unwrap();
         let proven = home.run("verify --policy ~/first.txt ~/proof.html").unwrap();
@@ -55,7 +57,7 @@ fn a_proof_from_an_ended_epoch_says_so_and_a_files_chain_only_extends_the_truste
         let again =
             home.run(&format!("log prove 1 --out ~/chain.txt --policy ~/chain.txt ~/{source}"));
         assert!(again.unwrap_err().message.contains("exists"));
-        fs::remove_file(home.path("proof.html")).unwrap();
+
         let searched = home.run(&format!("log --verify --policy ~/chain.txt ~/{source}")).unwrap();
         assert_eq!(searched["ended"], has_ended);
     }

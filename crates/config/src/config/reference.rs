@@ -157,7 +157,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
         "PathBuf" => "path",
         "SocketAddr" => "IP:PORT",
         "Vec<String>" | "Vec<Allowance>" => "strings",
-        "Vec<quorate_host::BodyRule>" => "tables",
+        "Vec<quorate_version::BodyRule>" => "tables",
         "Vec<PathBuf>" => "paths",
         "Vec<u16>" => "integers",
         "BTreeMap<String, PathBuf>" => "table of paths",

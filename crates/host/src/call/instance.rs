@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     LaterEpochs,
-    call::listeners::listeners_at,
+    listeners::listeners_at,
     program::{
         InstanceAddress, Pace, Program, Timeline, VersionRules,
         people::{Head, Users},

@@ -35,7 +35,7 @@ impl ProgramPlan {
         version: &Digest,
         start: Index,
     ) -> Option<Self> {
-        let (stored, folder) = (versions.get_complete(version)?, versions.folder(version));
+        let (stored, folder) = (versions.complete_version(version)?, versions.folder(version));
         let named = self.saving.keep_killed.as_ref();
         let survives_crashes = named.is_some_and(|named| versions.is_named_by(version, named));
         Some(Self {

@@ -42,7 +42,7 @@ impl Plan {
 impl KeptStates {
     /// Returns the plan to start from this point, or `None` if the version is missing.
     pub(crate) fn plan(&self, start: &StartPoint, configured: &Plan) -> Option<Plan> {
-        let version = self.versions().get_complete(&start.version)?;
+        let version = self.versions().complete_version(&start.version)?;
         Some(Plan { version, inherits: self.inherited(start), home: configured.home.clone() })
     }
 }

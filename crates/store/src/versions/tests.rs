@@ -50,7 +50,7 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     assert!(!backup.states.versions().roots().folder(&hash).exists());
     fs::remove_file(backup.states.versions().roots().archive(id).path).unwrap();
     assert_eq!(backup.states.versions().missing_inputs(&version), [("--root", hash)]);
-    assert_eq!(backup.states.versions().get_complete(&version), None);
+    assert_eq!(backup.states.versions().complete_version(&version), None);
     fs::write(store.roots().archive(id).path, pack(&[SHELL, SHELL])).unwrap();
     assert!(store.copy_versions_to(backup.states.versions()).is_err());
 }
@@ -130,7 +130,7 @@ fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
     fs::write(&copy, "A=2").unwrap();
     assert!(backup.states.versions().read_env_file(&hash).is_err());
     fs::remove_file(copy).unwrap();
-    assert_eq!(backup.states.versions().get_complete(&version), None);
+    assert_eq!(backup.states.versions().complete_version(&version), None);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! The tracer closes them. Without it, only the operator can, who therefore gets a warning.
 
-use crate::call::listeners;
+use crate::listeners;
 use quorate_client::Endpoint;
 use quorate_sandbox::{
     Notice, NoticeBoard,
