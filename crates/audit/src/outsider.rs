@@ -17,10 +17,11 @@ use quorate_host::{
     agreed::AgreedValues,
     program::{ProgramPlan, Saving},
 };
-use quorate_node::{ProgramWaits, ReplaySettings, backup::versions_in};
+use quorate_node::{ProgramWaits, ReplaySettings};
 use quorate_proof::PolicyChain;
 use quorate_replica::epochs::committee_of;
 use quorate_sandbox::Author;
+use quorate_store::Store;
 use quorate_types::Digest;
 use quorate_version::{Mechanism, Readiness};
 use std::{
@@ -46,7 +47,7 @@ pub struct Outsider<'a> {
 impl Outsider<'_> {
     /// Returns an instance that executes the backup's log, from a signed state if that is pruned.
     pub fn instance(&self, log: &DataFolder, listener: &Listener) -> Result<FreshInstance, Error> {
-        let (settings, store) = (self.settings()?, versions_in(self.backup));
+        let (settings, store) = (self.settings()?, Store::at(self.backup).versions());
         let states = log.backup_states(self.backup, self.policies)?;
         // A member that has joined later may know only the first version's name.
         let lacks_first = store.stored_first().is_some_and(|first| !store.contains(&first));
@@ -132,7 +133,7 @@ impl Outsider<'_> {
         listener: &Listener,
     ) -> ProgramPlan {
         // The start reads the stored version itself, and reports one that it cannot read.
-        let mut version = versions_in(self.backup).get(&first).unwrap_or_default();
+        let mut version = Store::at(self.backup).versions().get(&first).unwrap_or_default();
         version.files = None;
         let closed = [self.backup.to_owned(), own.join("secrets")];
         let wait = bounded(waits.start_wait_ms.unwrap_or(0), Duration::ZERO);
@@ -140,22 +141,13 @@ impl Outsider<'_> {
         ProgramPlan {
             notices: listener.notice_board(version.profile().has(Mechanism::Trace)),
             version,
-            number: 0,
-            inherits: None,
             home: own.join("program"),
             closed: [&closed, self.secrets].concat(),
-            secret_folders: Default::default(),
-            closed_ports: Vec::new(),
-            gate_port: None,
-            system: None,
             author: Author::Stranger,
-            exceptions: Default::default(),
-            variables: Vec::new(),
-            agreed: None,
             start_timeout: bounded(waits.start_timeout_ms, WAIT_MIN),
             saving: Saving { timeout, ..Saving::default() },
             readiness: Readiness { output: waits.ready_output.clone(), wait },
-            checkpoint_entries: None,
+            ..ProgramPlan::default()
         }
     }
 }

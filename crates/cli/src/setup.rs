@@ -149,6 +149,11 @@ impl ProgramArguments {
         files: &[PathBuf],
         console: &Console,
     ) -> Result<(AnswerArguments, OutboxArguments), Failure> {
+        // The parser cannot see this conflict for files that follow --member.
+        let has_paths = self.files.is_some() || self.root.is_some();
+        if !files.is_empty() && (self.is_given() || has_paths || self.image.has_options()) {
+            return Err(Failure::usage("arguments", compose::WHOLE_VERSION));
+        }
         self.application = compose::read(files, &mut self.env_file, console)?;
         let Keys { program: keys, answers, outbox } = Keys::of(self.application())?;
         fill(&mut self.checkpoint_entries, keys.checkpoint_entries);
@@ -263,7 +268,12 @@ impl ProgramArguments {
         let first = table.first_version(Path::new("")).unwrap_or_default();
         let asked = self.version()?;
         let line = if self.is_given() { &asked.line } else { first.line() };
-        let of_version = Version::new(asked.over(first.profile()), line).differences(&first);
+        let mut base = first.profile().clone();
+        // Unlike a deployment, these options must name all volumes, or none.
+        if let Some(image) = base.image.as_mut().filter(|_| !self.image.own_volumes().is_empty()) {
+            image.volumes.clear();
+        }
+        let of_version = Version::new(asked.over(&base), line).differences(&first);
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
         let entries = table.checkpoint_entries.or(Some(0));
         let others = [

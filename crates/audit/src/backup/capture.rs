@@ -7,8 +7,11 @@ use super::{
 use crate::{Error, Listener, overlay};
 use quorate_config::Config;
 use quorate_ledger::{DiskKey, Encrypted, FileDisk};
-use quorate_node::backup::{self, BackupError, Contents, Copied, Folders, states_in};
-use quorate_store::states::{KeptStates, OpenState, PackedState};
+use quorate_node::backup::{self, BackupError, Contents, Copied, Folders};
+use quorate_store::{
+    Store,
+    states::{KeptStates, OpenState, PackedState},
+};
 use std::{
     fs,
     net::TcpStream,
@@ -54,7 +57,7 @@ pub fn capture(
     secret: Option<&BackupSecret>,
     listener: &Listener,
 ) -> Result<Captured, Error> {
-    let store = states_in(&config.data());
+    let store = Store::at(&config.data()).states();
     let is_running =
         TcpStream::connect_timeout(&config.file().listen.operations, POLL_PERIOD).is_ok();
     let announces = store.announces_states(config.file().instance.checkpoint_entries);
@@ -78,7 +81,7 @@ pub fn capture(
         }
         sleep(if is_running { RETRY_PAUSE } else { POLL_PERIOD });
     };
-    copy_program(&store, &states, &states_in(dir)).map_err(|error| failure(&error))?;
+    copy_program(&store, &states, &Store::at(dir).states()).map_err(|error| failure(&error))?;
     Ok(Captured { copied, contents, key })
 }
 

@@ -8,9 +8,12 @@ use crate::{Error, Listener, overlay};
 use quorate_config::{Config, is_external};
 use quorate_host::DEPLOY_MISSING;
 use quorate_ledger::Log;
-use quorate_node::backup::{BackupError, Contents, Folders, states_in};
+use quorate_node::backup::{BackupError, Contents, Folders};
 use quorate_proof::Entry;
-use quorate_store::states::{KeptStates, PackedState, StateFile};
+use quorate_store::{
+    Store,
+    states::{KeptStates, PackedState, StateFile},
+};
 use quorate_types::{Digest, Index, ReplicaId, UnixMillis};
 use serde::Serialize;
 use std::{fmt, path::Path};
@@ -49,7 +52,7 @@ impl fmt::Display for StateReport {
 impl BackupStates {
     /// Opens the states of the backup in `dir`.
     pub fn new(dir: &Path, contents: Contents, service: &str) -> Self {
-        Self { contents, store: states_in(dir), has_instance: is_external(service) }
+        Self { contents, store: Store::at(dir).states(), has_instance: is_external(service) }
     }
 
     fn signers(&self, state: &PackedState) -> Option<Vec<ReplicaId>> {

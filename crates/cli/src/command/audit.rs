@@ -24,6 +24,7 @@ use quorate_audit::{
     walk::{Replayer, Scope},
 };
 use quorate_proof::{Policy, PolicyChain};
+use quorate_store::Store;
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
@@ -141,7 +142,7 @@ impl Audit {
     fn system_changes(&self) -> Option<String> {
         let config = files::load_config_for_log(self.config.as_deref()?).ok()?;
         let changes = quorate_host::program::SystemChanges::since_first_runs(
-            &quorate_node::backup::versions_in(&config.data()),
+            &Store::at(&config.data()).versions(),
             config.program()?,
         );
         changes.warning(true).map(|warning| warning.reason)

@@ -162,17 +162,16 @@ impl Deploy {
         let (mut urls, files): (Vec<_>, Vec<_>) = self.sources.drain(..).partition(is_url);
         self.target.url = urls.pop();
         let has_own_files = self.files.is_some() || self.root.is_some() || self.image.has_options();
-        let mistake = if !urls.is_empty()
-            || self.target.url.is_some() && !self.target.config.is_empty()
-        {
-            "name one URL, or else --config"
-        } else if files.is_empty() && !has_options {
-            "say what to deploy: a Compose file, a packed file, --image, --run or --again"
-        } else if !files.is_empty() && (has_options || has_own_files) {
-            "a Compose file is a whole version, so omit --again, --run, --files and the options for images"
-        } else {
-            return Ok(files.iter().map(Into::into).collect());
-        };
+        let mistake =
+            if !urls.is_empty() || self.target.url.is_some() && !self.target.config.is_empty() {
+                "name one URL, or else --config"
+            } else if files.is_empty() && !has_options {
+                "say what to deploy: a Compose file, a packed file, --image, --run or --again"
+            } else if !files.is_empty() && (has_options || has_own_files) {
+                compose::WHOLE_VERSION
+            } else {
+                return Ok(files.iter().map(Into::into).collect());
+            };
         Err(Failure::usage("arguments", mistake))
     }
 

@@ -25,13 +25,12 @@ mod session;
 mod sites;
 mod unused;
 
-use crate::setup::compose::ComposeArguments;
 use crate::{
     Console, Exit, Failure, Program,
     files::{self, create_temp_folder, remove_folder},
     groups,
     runtime::block_on,
-    setup::{self, CHECKPOINTS_OPTION},
+    setup::{self, CHECKPOINTS_OPTION, compose::ComposeArguments},
 };
 use cluster::{Cluster, ClusterEvent, Replica};
 use quorate_client::HeldPin;

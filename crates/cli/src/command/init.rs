@@ -84,6 +84,9 @@ impl Init {
     pub(crate) fn run(mut self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         // --member takes all names that follow it.
         self.compose.compose.extend(self.member.extract_if(.., |path| has_compose_name(path)));
+        if self.service.is_some() && !self.compose.compose.is_empty() {
+            return Err(Failure::usage("arguments", setup::compose::WHOLE_VERSION));
+        }
         let (answers, outbox) = self.program.read_files(&self.compose.compose, console)?;
         self.answers.fill_from(answers);
         self.outbox.fill_from(outbox);

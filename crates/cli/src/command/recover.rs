@@ -334,7 +334,7 @@ impl Recover {
         if source.state.is_none() && config.program().is_some_and(|plan| !plan.version.is_named()) {
             // No other member may know the name any more.
             let named =
-                source.states.store.versions().copy_first_to(&backup::versions_in(&config.data()));
+                source.states.store.versions().copy_first_to(&Store::at(&config.data()).versions());
             named.map_err(|error| Failure::failed(error.code(), error))?;
         }
         crate::files::give_to_owner(&config.data(), &config.keys(), console)?;

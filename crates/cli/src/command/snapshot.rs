@@ -28,13 +28,8 @@ use quorate_audit::{
     },
 };
 use quorate_config::{Config, SequencerConfig};
-use quorate_node::{
-    ReplaySettings,
-    backup::{states_in, versions_in},
-    changed_settings,
-    record::Organisations,
-    sequencer_backup,
-};
+use quorate_node::{ReplaySettings, changed_settings, record::Organisations, sequencer_backup};
+use quorate_store::Store;
 use serde::Serialize;
 use std::{
     fs,
@@ -171,7 +166,7 @@ impl Snapshot {
         Organisations::in_folder(&config.data())
             .add_to(dir)
             .map_err(|it| Failure::file(dir, &it))?;
-        note_hold(&config.data(), &states_in(&config.data()), dir)?;
+        note_hold(&config.data(), &Store::at(&config.data()).states(), dir)?;
         warn_of_outside_paths(dir, console);
         files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);
@@ -207,7 +202,7 @@ impl Snapshot {
 }
 
 fn warn_of_outside_paths(backup: &Path, console: &Console) {
-    for path in versions_in(backup).outside_paths().iter().filter(|_| !console.is_json()) {
+    for path in Store::at(backup).versions().outside_paths().iter().filter(|_| !console.is_json()) {
         console.note(format_args!(
             "warning: the backup lacks {}, which the program links to",
             path.display()

@@ -194,9 +194,6 @@ pub(super) fn plan(
     Ok(ProgramPlan {
         version,
         number,
-        inherits: None,
-        system: None,
-        saving: Default::default(),
         home,
         secret_folders: SecretFolders { keys: blocked.keys.clone(), data: Vec::new() },
         // The gate is the program's only way to the database.
@@ -204,14 +201,11 @@ pub(super) fn plan(
             .concat(),
         closed_ports: blocked.ports,
         gate_port: port.parse().ok(),
-        notices: NoticeBoard::default(),
-        author: Default::default(),
-        exceptions: SandboxExceptions::default(),
         variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
         agreed: Some(agreed),
         start_timeout: spec.start_timeout_ms.map_or(START_TIMEOUT, Duration::from_millis),
         readiness: spec.readiness.clone(),
-        checkpoint_entries: None,
+        ..ProgramPlan::default()
     })
 }
 

@@ -17,6 +17,9 @@ use std::{
 pub(crate) const OF_SERVICES: [&str; 9] =
     ["image", "with", "with_run", "volume", "service_port", "user", "run", "files", "root"];
 
+pub(crate) const WHOLE_VERSION: &str = "a Compose file is a whole version, so omit --again, \
+    --run, --service, --files, --root and the options for images";
+
 /// These name paths too, but the command line may have them beside a Compose file.
 const OF_MACHINE: [&str; 2] = ["env_file", "dump"];
 

@@ -86,7 +86,7 @@ impl ImageArguments {
         (own, further)
     }
 
-    fn own_volumes(&self) -> Vec<String> {
+    pub(super) fn own_volumes(&self) -> Vec<String> {
         self.divide(&self.volume).0
     }
 
@@ -98,27 +98,26 @@ impl ImageArguments {
         }
     }
 
-    /// Reads the images. `run` replaces the `Cmd` of the program's.
+    /// Reads the images. `run` replaces the `Cmd` of the program's, or else is the command line.
     pub(super) fn read(&self, run: Option<&str>) -> Result<VersionChange, Failure> {
-        let Some((name, path)) = self.name_and_path() else { return Ok(VersionChange::default()) };
-        name.iter().try_for_each(|name| FurtherImage::check_name(name)).map_err(options_refusal)?;
-        let port = self.own_port()?;
-        let image = Image::read(path).map_err(refusal)?;
-        let own = image.asked_rules(port, &self.own_volumes()).map_err(options_refusal)?;
-        let own = ImageRules { user: self.user.clone(), name, ..own };
-        let line = image.line(run).map_err(refusal)?;
+        let mut version = VersionChange::default();
+        run.unwrap_or_default().clone_into(&mut version.line);
+        if let Some((name, path)) = self.name_and_path() {
+            name.iter().try_for_each(|it| FurtherImage::check_name(it)).map_err(options_refusal)?;
+            let port = self.own_port()?;
+            let image = Image::read(path).map_err(refusal)?;
+            let own = image.asked_rules(port, &self.own_volumes()).map_err(options_refusal)?;
+            version.rules.image = Some(ImageRules { user: self.user.clone(), name, ..own });
+            version.line = image.line(run).map_err(refusal)?;
+            version.cmd = run.map(str::to_owned);
+            (version.root, version.image) = (Some(image.archive.clone()), Some(image));
+        }
+        // A deployment with --root may remove further images.
         let further = AskedImages::read(&self.with, &self.with_run, &self.divide(&self.volume).1)
-            .and_then(|further| further.with_ports(&self.divide(&self.service_port).1))
-            .map_err(refusal)?;
-        Ok(VersionChange {
-            rules: ProfileChange { image: Some(own), with: further.rules, ..Default::default() },
-            line,
-            cmd: run.map(str::to_owned),
-            root: Some(image.archive.clone()),
-            image: Some(image),
-            further: further.images,
-            ..VersionChange::default()
-        })
+            .and_then(|further| further.with_ports(&self.divide(&self.service_port).1));
+        AskedImages { rules: version.rules.with, images: version.further } =
+            further.map_err(refusal)?;
+        Ok(version)
     }
 
     /// Warns of volumes and variables that may not mean what they seem to.

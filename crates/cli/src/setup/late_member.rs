@@ -54,8 +54,10 @@ impl LateMemberArguments {
     }
 
     pub(crate) fn member(&mut self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {
-        // The chain decides what the other keys have set.
+        // These would override the chain, which only the operator may do.
+        let own = (self.program.call_timeout, self.program.read_route.clone());
         self.program.read_files(self.first_version.as_slice(), console)?;
+        (self.program.call_timeout, self.program.read_route) = own;
         self.program.warn_of_doubts(console);
         Ok(LateMember {
             dir: dir.to_owned(),

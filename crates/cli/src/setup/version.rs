@@ -26,13 +26,9 @@ impl VersionOptions<'_> {
         let rules = self.agreement.asked()?;
         let mut version = match self.application {
             Some(application) => application.version(),
-            None if self.image.is_given() => self.image.read(self.run)?,
-            None => VersionChange {
-                line: self.run.unwrap_or_default().to_owned(),
-                root: read_root(self.root)?,
-                ..VersionChange::default()
-            },
+            None => self.image.read(self.run)?,
         };
+        version.root = read_root(self.root)?.or(version.root);
         // The hash of an input replaces this, unless the option's value is `none`.
         let removal = |path: Option<&Path>| path.map_or(Change::Keep, |_| Change::Remove);
         let ProfileChange { image, with, dump, .. } = version.rules;

@@ -2,6 +2,7 @@
 
 use super::Unpacked;
 use quorate_crypto::CommonSecret;
+use quorate_store::Store;
 use std::fs;
 
 /// Removes a part of a program's backup, and returns the failure of its audit.
@@ -9,7 +10,7 @@ fn failure(removed: &str, arguments: &str) -> String {
     let home = Unpacked::new("stored/audited-0.6.0.tar.xz");
     CommonSecret::from_peer(&[1; 32]).unwrap().create(&home.path("")).unwrap();
     let (backup, policy) = (home.path("program/backup"), "program/policy.txt");
-    let version = quorate_node::backup::versions_in(&backup).stored_first().unwrap();
+    let version = Store::at(&backup).versions().stored_first().unwrap();
     if !removed.is_empty() {
         fs::remove_file(backup.join(removed.replace("VERSION", &version.to_string()))).unwrap();
     }

@@ -54,8 +54,7 @@ const CASES: [(&str, [&str; 2]); 12] = [
     ("shop.version", ["9dd27f6a", "dbd6f8fa"]),
 ];
 
-#[test]
-fn init_derives_the_same_first_versions_as_earlier_releases() {
+fn user_with_inputs() -> User {
     let user = User::new();
     for (name, port) in [("web.tar", "80/tcp"), ("db.tar", "5432/tcp")] {
         let process =
@@ -66,6 +65,26 @@ fn init_derives_the_same_first_versions_as_earlier_releases() {
     user.write("compose.yaml", COMPOSE);
     user.shell("mkdir app; echo KEY=one >.env; echo '#!/bin/sh' >dump.sh; chmod 644 dump.sh");
     user.line("pack compose.yaml shop.version").exits(0);
+    user
+}
+
+#[test]
+fn init_ignores_no_option_that_conflicts_with_another() {
+    let user = user_with_inputs();
+    for (arguments, cause) in [
+        ("--run ./a --root root.tar --with db=db.tar", "--with needs --image"),
+        ("--run ./a --root root.tar --volume db=/x", "no image is named"),
+        ("--member a.toml compose.yaml --run ./a", "whole version"),
+        ("--member a.toml compose.yaml --service kv", "whole version"),
+    ] {
+        let refusal = user.line(&format!("init --dir cluster {arguments}")).exits(2);
+        assert!(refusal.stderr.contains(cause), "{refusal:?}");
+    }
+}
+
+#[test]
+fn init_derives_the_same_first_versions_as_earlier_releases() {
+    let user = user_with_inputs();
     let derive = |arguments: &str, edition: u8| {
         user.shell("rm -rf cluster");
         user.line(&format!("init --dir cluster --edition {edition} {arguments}")).exits(0);

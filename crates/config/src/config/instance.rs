@@ -248,15 +248,6 @@ impl InstanceTable {
         Ok(version)
     }
 
-    /// Returns the first version's further images.
-    pub fn further_images(&self) -> Vec<FurtherImage> {
-        let mut images = Profile::of_names(&self.agree).unwrap_or_default().with;
-        for image in &mut images {
-            image.run = self.with_run.get(&image.name).cloned();
-        }
-        images
-    }
-
     /// Returns the default table with these answer rules.
     pub(crate) fn from_answer_rules(answers: &AnswerRules) -> Self {
         Self {
@@ -435,22 +426,17 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     Ok(ProgramPlan {
         version,
         number: file.number().saturating_add(file.groups.as_ref().map_or(0, |it| it.offset)),
-        inherits: None,
-        system: None,
         home: data.join("program"),
         closed,
         secret_folders,
         closed_ports: [&ports[..], &[file.listen.operations.port()]].concat(),
-        gate_port: None,
-        notices: Default::default(),
-        author: Default::default(),
         exceptions: SandboxExceptions { open, allow: table.allow.clone() },
-        variables: Vec::new(),
         agreed,
         saving: table.saving()?,
         start_timeout: Duration::from_millis(table.start_timeout_ms),
         readiness: table.readiness(),
         checkpoint_entries: table.checkpoint_entries,
+        ..ProgramPlan::default()
     })
 }
 
@@ -483,10 +469,10 @@ fn is_no_name(segment: &str) -> bool {
 /// Returns the rules of the first version, apart from its body rules, which it only checks.
 fn first_rules(table: &InstanceTable) -> Result<Profile, ConfigError> {
     let rules = Profile::of_names(&table.agree);
-    let rules = rules.map_err(|_| {
+    let mut rules = rules.map_err(|_| {
         invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
     })?;
-    let rules = Profile { with: table.further_images(), ..rules };
+    rules.with.iter_mut().for_each(|image| image.run = table.with_run.get(&image.name).cloned());
     let mut names = table.with.keys().chain(table.with_run.keys());
     if let Some(name) = names.find(|name| !rules.further_names().contains(name)) {
         let reason = "the first version has no such image; use `quorate deploy --with`";

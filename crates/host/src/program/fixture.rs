@@ -11,23 +11,9 @@ fn plan_in(folder: &Path) -> ProgramPlan {
     version.files = Some(folder.join("shop"));
     ProgramPlan {
         version,
-        number: 0,
-        inherits: None,
-        system: None,
-        saving: Default::default(),
         home: folder.join("data/program"),
-        closed: Vec::new(),
-        secret_folders: Default::default(),
-        closed_ports: Vec::new(),
-        gate_port: None,
-        notices: Default::default(),
-        author: Default::default(),
-        exceptions: quorate_sandbox::SandboxExceptions::default(),
-        variables: Vec::new(),
-        agreed: None,
         start_timeout: Duration::from_secs(1),
-        readiness: quorate_version::Readiness::default(),
-        checkpoint_entries: None,
+        ..ProgramPlan::default()
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 use tracing::info;
 
 /// Which program to run, and how.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ProgramPlan {
     /// What runs. `{port}`, `{i}` and `{dir}` in its command line are replaced.
     pub version: Version,
@@ -94,7 +94,7 @@ impl ProgramPlan {
     }
 
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
-        let times = FileTimes::of_program(&self.home, start, self.rules().behaviour());
+        let times = FileTimes::watch(&self.home, start, self.rules().behaviour());
         times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()
     }
 }

@@ -121,23 +121,12 @@ impl Site {
     pub(crate) fn plan(&self) -> ProgramPlan {
         ProgramPlan {
             version: self.version(command("one")),
-            number: 0,
-            inherits: None,
-            system: None,
-            saving: Default::default(),
             home: self.path("data/program"),
             closed: vec![self.keys()],
-            secret_folders: Default::default(),
-            closed_ports: Vec::new(),
-            gate_port: None,
             notices: self.1.clone(),
-            author: Default::default(),
-            exceptions: SandboxExceptions::default(),
-            variables: Vec::new(),
             agreed: Some(AgreedValues::at_genesis(self.keys(), GENESIS.0)),
             start_timeout: crate::TIMEOUT,
-            readiness: Readiness::default(),
-            checkpoint_entries: None,
+            ..ProgramPlan::default()
         }
     }
 }

@@ -4,15 +4,13 @@
 //! runs at a time, on a thread that gives way to the replica's.
 
 use super::{backend::Node, published::unreadable};
-use crate::{
-    record::{Filter, Inclusion, Needle, Organisations, Row, RowMaker, masked, token},
-    storage::backup::versions_in,
-};
+use crate::record::{Filter, Inclusion, Needle, Organisations, Row, RowMaker, masked, token};
 use bytes::Bytes;
 use quorate_gateway::{LogPage, LogQuery, codes};
 use quorate_ledger::{FileDisk, LogError, LogReader};
 use quorate_proof::Entry;
 use quorate_replica::entries::lacks_exchange;
+use quorate_store::Store;
 use quorate_system::{
     clock::wall_clock,
     text::{first_moment, last_moment},
@@ -64,7 +62,7 @@ impl Node {
 
     fn answer(&self, LogQuery { page, parameters, .. }: &LogQuery) -> Result<Bytes, Refusal> {
         let (log, policies) = (self.published.reader(), self.config.policies());
-        let versions = versions_in(&self.config.data());
+        let versions = Store::at(&self.config.data()).versions();
         let organisations = Organisations::in_folder(&self.config.data());
         let reveals = parameters.contains_key("reveal");
         let maker = RowMaker::new(policies, &organisations, Some(&versions), reveals);

@@ -294,7 +294,7 @@ pub fn restore<S: Disk>(
     let to = Folders { log, snapshots, owner: config.owner() };
     let copied = copy(from, &to, config.policies())?;
     append_recovery(&to, config.policies(), &copied.certificate)?;
-    let store = states_in(staging.path());
+    let store = Store::at(staging.path()).states();
     if let Some(plan) = config.program() {
         // The member's own copy has its own unhashed parts. A plain restore may precede those
         // files.
@@ -381,16 +381,6 @@ fn append_recovery(
     }
     log.put_certificate(end)?;
     Ok(log.sync()?)
-}
-
-/// Returns the store of a program's versions in a data folder or a backup.
-pub fn versions_in(folder: &Path) -> ProgramVersions {
-    Store::at(folder).versions()
-}
-
-/// Returns the program's kept states in a data folder or a backup.
-pub fn states_in(folder: &Path) -> KeptStates {
-    Store::at(folder).states()
 }
 
 /// Refuses a folder that is not empty.

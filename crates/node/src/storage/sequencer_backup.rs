@@ -55,7 +55,7 @@ pub fn owner(config: &SequencerConfig) -> Owner {
 pub fn copy(config: &SequencerConfig, backup: &Path) -> Result<Copied, BackupError> {
     // The snapshot comes first. Kept files that end before it would need the replicas' old log.
     let snapshot = copy_snapshot(&config.data, backup, owner(config))?;
-    let program = own_store(config).map(|own| copy_store(&own, &store_in(backup)));
+    let program = own_store(config).map(|own| copy_store(&own, &Store::at(backup).states()));
     Ok(Copied { snapshot, program: program.transpose()?.unwrap_or_default() })
 }
 
@@ -77,12 +77,13 @@ pub fn restore(config: &SequencerConfig, backup: &Path) -> Result<Copied, Backup
     let program = match store.as_ref().and_then(|store| store.path().parent()) {
         None => CopiedVersions::default(),
         Some(folder) if folder == config.data => {
-            copy_store(&store_in(backup), &store_in(data.path()))?
+            copy_store(&Store::at(backup).states(), &Store::at(data.path()).states())?
         }
         // With a `sequencer.toml`, the store is outside the data folder. Each is valid by itself.
         Some(folder) => {
             let beside = begin(folder)?;
-            let copied = copy_store(&store_in(backup), &store_in(beside.path()))?;
+            let copied =
+                copy_store(&Store::at(backup).states(), &Store::at(beside.path()).states())?;
             beside.commit().map_err(unwritable(folder))?;
             copied
         }
@@ -106,10 +107,6 @@ fn unwritable(folder: &Path) -> impl Fn(io::Error) -> DiskError {
 
 fn own_store(config: &SequencerConfig) -> Option<KeptStates> {
     config.program.as_ref().map(|program| program.plan.store().states())
-}
-
-fn store_in(folder: &Path) -> KeptStates {
-    Store::at(folder).states()
 }
 
 fn copy_store(from: &KeptStates, to: &KeptStates) -> Result<CopiedVersions, RunError> {

@@ -47,48 +47,18 @@ pub struct FileTimes {
     folders: HashMap<i32, PathBuf>,
     /// The time for the files that are written now.
     time: Option<SystemTime>,
-    rules: DatingRules,
-}
-
-/// What the editions differ in.
-#[derive(Clone, Copy, Debug, Default)]
-struct DatingRules {
-    keeps_set_times: bool,
-    dates_python: bool,
-    dates_touched_files: bool,
-    dates_all_files: bool,
+    rules: Behaviour,
 }
 
 impl FileTimes {
-    /// Begins to watch the folder of a program with this behaviour.
-    pub fn of_program(
-        home: &Path,
-        start: Option<SystemTime>,
-        behaviour: Behaviour,
-    ) -> io::Result<Self> {
-        let Behaviour {
-            keeps_set_times, dates_python, dates_touched_files, dates_all_files, ..
-        } = behaviour;
-        let rules =
-            DatingRules { keeps_set_times, dates_python, dates_touched_files, dates_all_files };
-        let times = Self::watch(home, start, rules)?;
-        Ok(if behaviour.has_equal_files { times.with_user_home(home) } else { times })
-    }
-
-    /// Starts to watch the working directory. Files written before the first request get `time`.
-    fn watch(home: &Path, time: Option<SystemTime>, rules: DatingRules) -> io::Result<Self> {
+    /// Starts to watch a program's folders. Files written before the first request get `time`.
+    pub fn watch(home: &Path, time: Option<SystemTime>, rules: Behaviour) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        let mut file_times =
-            Self { events, roots: vec![layout::work(home)], folders: HashMap::new(), time, rules };
-        file_times.add(layout::work(home), &mut BTreeSet::new());
-        Ok(file_times)
-    }
-
-    /// Also watches the program's `$HOME`.
-    fn with_user_home(mut self, home: &Path) -> Self {
-        self.roots.push(layout::user_home(home));
-        self.add(layout::user_home(home), &mut BTreeSet::new());
-        self
+        let mut roots = vec![layout::work(home)];
+        roots.extend(rules.has_equal_files.then(|| layout::user_home(home)));
+        let mut times = Self { events, roots: roots.clone(), folders: HashMap::new(), time, rules };
+        roots.into_iter().for_each(|root| times.add(root, &mut BTreeSet::new()));
+        Ok(times)
     }
 
     /// Dates the files of the previous request, and notes the agreed time of the next one.
@@ -249,7 +219,7 @@ mod tests {
         let of = |at: u64| UNIX_EPOCH + seconds(at);
 
         let mut file_times =
-            FileTimes::watch(home.path(), Some(of(1_000)), DatingRules::default()).unwrap();
+            FileTimes::watch(home.path(), Some(of(1_000)), Behaviour::default()).unwrap();
         fs::write(work.join("at-start"), "").unwrap();
         file_times.begin_request(seconds(2_000));
         fs::write(work.join("old/first"), "").unwrap();
@@ -275,11 +245,12 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = layout::work(home.path()).join("app.py");
         fs::create_dir(layout::work(home.path())).unwrap();
-        let rules = DatingRules {
+        let rules = Behaviour {
             keeps_set_times: true,
             dates_python: true,
             dates_touched_files: true,
             dates_all_files: true,
+            ..Behaviour::default()
         };
         let mut file_times = FileTimes::watch(home.path(), Some(UNIX_EPOCH), rules).unwrap();
         let mut time_before = |second| {
@@ -298,7 +269,7 @@ mod tests {
         let path = |name: &str| layout::work(home.path()).join(name);
         fs::create_dir(path("")).unwrap();
         let rules =
-            DatingRules { keeps_set_times: true, dates_all_files: true, ..DatingRules::default() };
+            Behaviour { keeps_set_times: true, dates_all_files: true, ..Behaviour::default() };
         let mut file_times = FileTimes::watch(home.path(), Some(UNIX_EPOCH), rules).unwrap();
         let limit = fs::read_to_string("/proc/sys/fs/inotify/max_queued_events").unwrap();
         for _pair in 0..limit.trim().parse::<u32>().unwrap().min(100_000) / 2 + 1 {
@@ -320,7 +291,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let short = layout::work(home.path()).join("short");
         fs::create_dir_all(layout::work(home.path())).unwrap();
-        let mut file_times = FileTimes::watch(home.path(), None, DatingRules::default()).unwrap();
+        let mut file_times = FileTimes::watch(home.path(), None, Behaviour::default()).unwrap();
         for second in 1..4 {
             fs::create_dir(&short).unwrap();
             file_times.begin_request(Duration::from_secs(second));

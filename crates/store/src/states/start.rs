@@ -121,10 +121,8 @@ impl KeptStates {
             self.first_version(configured)?;
             self.versions().derive(&version)?;
         }
-        if self.versions().contains(&version) {
-            // One of a later release must not pass for a missing one.
-            self.versions().check_rules(&version)?;
-        }
+        // One of a later release must not pass for a missing one.
+        self.versions().check_rules(&version)?;
         let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
         let kept = Some(KeptState { position, ..KeptState::of(folder, &manifest) });
         Ok(StartPoint { next, version, time: Some(time), kept })

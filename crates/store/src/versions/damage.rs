@@ -19,6 +19,14 @@ impl ProgramVersions {
         Ok(is_damaged)
     }
 
+    /// Refuses a version that is intact, but has rules that this build does not know.
+    pub(crate) fn check_rules(&self, version: &Digest) -> Result<(), FilesError> {
+        match self.get(version) {
+            Err(error) if self.has_own_hash(version).unwrap_or(false) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     fn has_own_hash(&self, version: &Digest) -> io::Result<bool> {
         let folder = self.folder(version);
         let command = fs::read_to_string(folder.join("line"))?;

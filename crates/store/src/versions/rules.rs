@@ -189,16 +189,6 @@ fn vary<T: Clone + Eq>(
     varied
 }
 
-impl ProgramVersions {
-    /// Refuses a stored version with rules that this build does not know.
-    pub fn check_rules(&self, version: &Digest) -> Result<(), FilesError> {
-        let path = self.folder(version).join("line");
-        // Only a comparison with its hash may call a text damaged.
-        let text = fs::read_to_string(&path).unwrap_or_default();
-        super::parse(text).map(drop).map_err(FilesError::at(&path))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

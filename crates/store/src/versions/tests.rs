@@ -215,7 +215,7 @@ fn a_version_of_a_later_release_gives_an_error_but_is_neither_missing_nor_damage
     let kept = crate::states::KeptStates::kept_for_test(&fixture.plan.home, 5, "data");
     let start = kept.start_point(&fixture.plan.version).unwrap();
     fs::create_dir_all(versions.folder(&later).join("files")).unwrap();
-    fs::write(versions.folder(&later).join("line"), text).unwrap();
+    fs::write(versions.folder(&later).join("line"), &text).unwrap();
     assert!(versions.get(&later).unwrap_err().to_string().contains("does not know the rule"));
     assert_eq!(versions.interval_of(&later, Some(10)), None);
     assert_eq!(versions.set_damaged_version_aside(&later), Ok(false));
@@ -229,4 +229,9 @@ fn a_version_of_a_later_release_gives_an_error_but_is_neither_missing_nor_damage
     states.switch(&fixture.plan.home, &start, false, &next).unwrap();
     let error = states.start_point(&fixture.plan.version).unwrap_err();
     assert!(error.to_string().contains("does not know the rule"), "{error}");
+
+    // Damage can look the same, and must not keep the version from being replaced.
+    fs::write(versions.folder(&later).join("line"), text.replace("folder", "fnlder")).unwrap();
+    states.start_point(&fixture.plan.version).unwrap();
+    assert_eq!(versions.set_damaged_version_aside(&later), Ok(true));
 }

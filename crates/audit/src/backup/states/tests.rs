@@ -2,11 +2,12 @@ use super::*;
 use quorate_config::ClusterPlan;
 use quorate_crypto::ReplicaKeys;
 use quorate_replica::checkpoints::signatures::{StateSignatures, statement};
+use quorate_store::Store;
 use std::{fs, path::PathBuf};
 
 fn backed_up(home: &Path, text: &str) -> KeptStates {
     let replica = KeptStates::kept_for_test(&home.join("replica/program"), 9, text);
-    let store = states_in(home);
+    let store = Store::at(home).states();
     store.put_state(&replica.open_states()[0]).unwrap();
     store
 }

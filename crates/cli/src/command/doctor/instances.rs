@@ -325,16 +325,8 @@ impl Launcher {
         ProgramPlan {
             version,
             number: u16::try_from(number).unwrap_or(u16::MAX),
-            inherits: None,
-            system: None,
-            saving: Default::default(),
             home: self.dir.join(INSTANCE_NAMES[number]),
-            closed: Vec::new(),
-            secret_folders: Default::default(),
-            closed_ports: Vec::new(),
-            gate_port: None,
             notices: settings.notices.clone(),
-            author: Default::default(),
             exceptions: SandboxExceptions { open, allow: Vec::new() },
             variables: variables
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))
@@ -342,7 +334,7 @@ impl Launcher {
             agreed: Some(self.agreed.clone()),
             start_timeout: settings.start_wait(),
             readiness: spec.readiness.clone(),
-            checkpoint_entries: None,
+            ..ProgramPlan::default()
         }
     }
 

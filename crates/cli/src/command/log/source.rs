@@ -9,12 +9,9 @@ use quorate_audit::{
     search::Source,
 };
 use quorate_config::Config;
-use quorate_node::{
-    backup::versions_in,
-    record::{Organisations, RowMaker},
-};
+use quorate_node::record::{Organisations, RowMaker};
 use quorate_proof::PolicyChain;
-use quorate_store::versions::ProgramVersions;
+use quorate_store::{Store, versions::ProgramVersions};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
@@ -75,7 +72,7 @@ impl SourceArguments {
         let folder = DataFolder::of_running(&path, policies.first(), key);
         let folder = folder.map_err(AuditError::failure)?;
         folder.add_policies(&mut policies)?;
-        let versions = versions_in(folder.path());
+        let versions = Store::at(folder.path()).versions();
         let organisations = Organisations::in_folder(folder.path());
         let known = Known { policies, organisations, versions: Some(versions) };
         Ok((Source::Folder(Box::new(folder)), known))

@@ -51,7 +51,7 @@ impl Instance {
         let plan = fixture.states.plan(&start, &fixture.plan).unwrap();
         let time = Some(UNIX_EPOCH + Duration::from_secs(now_s));
         plan.create_folder(time).unwrap();
-        let times = FileTimes::of_program(&plan.home, time, plan.rules().behaviour()).unwrap();
+        let times = FileTimes::watch(&plan.home, time, plan.rules().behaviour()).unwrap();
         Self { fixture, start, times }
     }
 

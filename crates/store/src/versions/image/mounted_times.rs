@@ -66,8 +66,7 @@ impl MountedTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_version::fixtures::bundle;
-    use quorate_version::layout;
+    use quorate_version::{fixtures::bundle, layout};
     use serde_json::json;
 
     #[test]
