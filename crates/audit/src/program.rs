@@ -6,9 +6,8 @@ use crate::{
 };
 use quorate_config::Config;
 use quorate_host::{InstanceProblem, ReplayProgram, agreed::AgreedError, program::InstanceAddress};
-use quorate_node::backup::states_in;
 use quorate_replica::retries::Retries;
-use quorate_store::states::KeptStates;
+use quorate_store::{Store, states::KeptStates};
 use quorate_version::Mechanism;
 use std::{
     path::{Path, PathBuf},
@@ -120,7 +119,7 @@ impl OwnedProgram {
 
 /// Returns the versions and the states of a backup, a data folder or a replica's folder.
 pub(crate) fn store_in(audited: &Path) -> Option<KeptStates> {
-    let stores = [states_in(audited), states_in(&audited.join("data"))];
+    let stores = [audited, &audited.join("data")].map(|folder| Store::at(folder).states());
     stores.into_iter().find(|store| store.path().is_dir())
 }
 

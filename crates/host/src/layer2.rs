@@ -15,7 +15,7 @@ use quorate_rollup::{
     layered::{PendingEntry, ProgramLayer, Switch},
     units::Position,
 };
-use quorate_store::states::kept_layer::KeptLayer;
+use quorate_store::states::KeptLayer;
 use quorate_types::{Call, Exchange, Index, Request, Response, UnixMillis};
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Finds the sockets on which an instance listens.
 
 use quorate_client::Endpoint;
-use quorate_sandbox::listener::{Listener, TCP, list};
+use quorate_sandbox::{Listener, TCP, listener::list};
 use std::net::ToSocketAddrs as _;
 
 /// Returns the sockets that listen on a loopback endpoint's port, sorted by inode. None is visible

@@ -25,33 +25,44 @@
 //!
 //! `build.rs` compiles the C code that runs inside a program, from the folders beside `src`.
 
-pub mod clock_file;
+mod clock_file;
 pub mod descendants;
 mod exceptions;
 mod exits;
 pub mod listener;
-pub mod mail_file;
-pub mod messages;
-pub mod notices;
-pub mod port;
+mod mail_file;
+mod messages;
+mod notices;
+mod port;
 pub mod preload;
 mod process_status;
-pub mod request_starts;
+mod request_starts;
 pub mod sandbox;
 pub mod threads;
-pub mod timer_file;
+mod timer_file;
 #[cfg_attr(not(target_arch = "x86_64"), path = "tracer/unsupported.rs")]
 mod tracer;
 
-pub use descendants::parent_of;
+pub use clock_file::ClockFile;
+pub use descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, parent_of};
 pub use exceptions::{Allowance, Author, SandboxExceptions};
-pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard, OUTSIDE_CALL, network::MissingPorts};
-pub use port::Port;
-pub use sandbox::{
-    access::POSTGRES_SOCKETS,
-    guard::{GUARD_COMMAND, guarded_command, run_program},
-    kernel::KernelFeatures,
-    rules::port_range,
+pub use listener::{Listener, TCP, UDP};
+pub use mail_file::{MailFile, WrittenMail};
+pub use messages::{GuardMessage, TimerPaths, TracedProgram};
+pub use notices::{
+    CALLS_UNDETECTED, Notice, NoticeBoard, Notices, OUTSIDE_CALL, network::MissingPorts,
 };
-
+pub use port::{ExposedPorts, Port, ProgramPorts};
+pub use request_starts::{REQUEST_STEP, STEADY_OFFSET};
+pub use sandbox::{
+    Sandbox,
+    access::{AccessList, INHERITED, POSTGRES_SOCKETS},
+    guard::{GUARD_COMMAND, GuardedJob, NOT_CONFINED, ProcessRole, guarded_command, run_program},
+    kernel::{KernelFeatures, Probe},
+    network::{NetworkPlace, NetworkPlan, inside::Inside},
+    rules::port_range,
+    stop::Stopped,
+};
+pub use threads::{Obstacle, Threads};
+pub use timer_file::{LoggedTime, TimerFile, TimerOrder, TimerReport};
 pub use tracer::is_go;

@@ -5,7 +5,7 @@
 
 pub(crate) mod network;
 
-pub use network::MissingPorts;
+pub(crate) use network::MissingPorts;
 
 use quorate_system::{
     locked,

@@ -179,7 +179,7 @@ impl OpenedTimerFile {
 }
 
 /// Returns the path by which a child opens one of this process's files.
-pub fn path_of(file: impl AsFd) -> PathBuf {
+pub(crate) fn path_of(file: impl AsFd) -> PathBuf {
     format!("/proc/{}/fd/{}", std::process::id(), file.as_fd().as_raw_fd()).into()
 }
 

@@ -12,6 +12,7 @@ pub(crate) use entries::{
     copy_all, copy_entry, copy_entry_with, hash_entry, is_same, list_entries, list_files, remove,
     sync_all,
 };
+pub use file_times::FileTimes;
 pub(crate) use local::is_pid_file;
 
 use quorate_system::entries::{remove_written, restore_permissions, set_time};

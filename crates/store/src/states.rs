@@ -55,38 +55,40 @@
 pub(crate) mod backup;
 mod bug;
 mod damage;
-pub mod dropped;
+pub(crate) mod dropped;
 pub(crate) mod dumps;
 pub(crate) mod export;
 pub mod folder;
 mod hashes;
 pub(crate) mod install;
-pub mod kept_layer;
+pub(crate) mod kept_layer;
 mod manifest;
 mod packed;
 mod repair;
 mod retire;
-pub mod scratch;
-pub mod served;
+pub(crate) mod scratch;
+pub(crate) mod served;
 mod spare;
 mod stamps;
-pub mod start;
-pub mod switch;
+pub(crate) mod start;
+pub(crate) mod switch;
 
 pub use backup::{CopiedVersions, OpenState, StateFile};
-pub use dropped::{CarriedFiles, DataPaths, DroppedFiles};
+pub use dropped::{CarriedFiles, DataPaths, DroppedFiles, stranded::StrandedFiles};
 pub use dumps::DumpCause;
 pub use export::ExportFolder;
-pub use start::LastSwitch;
-pub use start::StartPoint;
+pub use install::{InheritedFiles, create_folder};
+pub use kept_layer::KeptLayer;
+pub use quorate_replica::checkpoints::PackedState;
+pub use scratch::ScratchFiles;
+pub use served::ServedFiles;
+pub use start::{LastSwitch, StartPoint};
 pub use switch::{DumpOrder, NextState};
 
 use super::{store_folder::StoreFolder, versions::ProgramVersions};
 use crate::files::{copying::Holes, remove, sync_all};
-use kept_layer::KeptLayer;
 use manifest::{Form, Manifest, read_manifest, write_manifest};
 use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
-pub use quorate_replica::checkpoints::PackedState;
 use quorate_rollup::units::Position;
 use quorate_system::{
     files::{ignore_not_found, make_folder, rename, sync_parent, write},
@@ -544,5 +546,3 @@ fn parse_name(name: &str) -> Option<(Index, Digest)> {
 
 #[cfg(test)]
 pub(crate) mod tests;
-
-pub use install::{InheritedFiles, create_folder};

@@ -48,7 +48,7 @@ mod damage;
 pub(crate) mod dump_scripts;
 pub(crate) mod first;
 pub mod image;
-pub mod inputs;
+pub(crate) mod inputs;
 pub mod linked;
 mod one_off;
 pub(crate) mod pieces;
@@ -56,7 +56,7 @@ mod replaced_roots;
 mod rollback;
 pub(crate) mod rules;
 mod stored_roots;
-pub mod system_record;
+pub(crate) mod system_record;
 #[cfg(test)]
 pub(crate) mod tests;
 mod untrusted;
@@ -64,10 +64,21 @@ mod unused;
 pub(crate) mod variables;
 
 pub use first::{UNKNOWN_FIRST, VersionHashes};
-pub use image::shipped::check_files_of_image;
+pub use image::{
+    ImageStart,
+    carried::{CarriedFiles, WorkerFiles},
+    changes::{Content, FileTime, Listing, Overlay},
+    further::{FurtherStart, UsedFolders},
+    mounted_times::MountedTimes,
+    own_files::OwnFile,
+    service::ServiceStart,
+    shipped::check_files_of_image,
+};
+pub use inputs::PreparedInputs;
 pub use pieces::{IncomingPiece, OpenPiece};
 pub use rules::Hints;
 pub use stored_roots::StoredRoots;
+pub use system_record::{RECORD_FILE, Sighting, SystemRecord};
 pub use unused::StoreLock;
 
 use super::{files::copy_files, store_folder::StoreFolder};

@@ -6,7 +6,7 @@ use std::{
 };
 
 /// The most links in one path, as in Linux.
-const LINKS_MAX: usize = 40;
+pub const LINKS_MAX: usize = 40;
 
 /// The longest path in a root.
 pub const PATH_BYTES_MAX: usize = 1_024;

@@ -30,6 +30,7 @@ use quorate_node::{
 };
 use quorate_proof::PolicyChain;
 use quorate_store::{
+    Store,
     states::StateFile,
     versions::{ProgramVersions, UNKNOWN_FIRST},
 };
@@ -409,7 +410,6 @@ fn unhashed_warnings(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_store::Store;
 
     #[test]
     fn a_replay_without_a_saved_first_version_needs_the_backups() {

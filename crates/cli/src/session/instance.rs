@@ -8,7 +8,7 @@ use quorate_host::{
     agreed::AgreedValues,
     program::{Program, ProgramError, ProgramPlan, SecretFolders},
 };
-use quorate_sandbox::{NoticeBoard, POSTGRES_SOCKETS, SandboxExceptions};
+use quorate_sandbox::{NoticeBoard, POSTGRES_SOCKETS};
 use quorate_system::Restart;
 use quorate_version::{Profile, Version};
 use serde_json::json;

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{Console, Failure};
 use quorate_image::{Image, VersionChange};
-use quorate_version::{FilesError, FurtherImage, ImageRules, ProfileChange};
+use quorate_version::{FilesError, FurtherImage, ImageRules};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]

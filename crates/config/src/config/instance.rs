@@ -12,7 +12,7 @@ use quorate_host::{
 use quorate_proof::RequestRules;
 use quorate_sandbox::{Allowance, SandboxExceptions};
 use quorate_types::Digest;
-use quorate_version::{FurtherImage, Inputs, Profile, Readiness, Version};
+use quorate_version::{Inputs, Profile, Readiness, Version};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,

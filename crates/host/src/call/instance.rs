@@ -32,7 +32,7 @@ use quorate_proof::{
     public_url::FORWARDED,
 };
 use quorate_replica::ticks::{self, is_tick};
-use quorate_sandbox::{Notice, listener::Listener};
+use quorate_sandbox::{Listener, Notice};
 use quorate_system::locked;
 use quorate_types::{Call, Request, Response};
 use quorate_version::json;

@@ -20,9 +20,7 @@ use quorate_rollup::{
     units::Position,
 };
 use quorate_store::{
-    states::{
-        DumpOrder, KeptStates, NextState, StartPoint, kept_layer::KeptLayer, served::ServedFiles,
-    },
+    states::{DumpOrder, KeptLayer, KeptStates, NextState, ServedFiles, StartPoint},
     versions::ProgramVersions,
 };
 use quorate_system::room::Room;

@@ -1,7 +1,7 @@
 //! Says how to reach an instance, and looks for the address on which a starting program listens.
 
 use quorate_client::Endpoint;
-use quorate_sandbox::sandbox::network::inside::Inside;
+use quorate_sandbox::Inside;
 use quorate_version::subnet::{Peer, Position};
 use std::{
     fmt,

@@ -14,15 +14,9 @@ mod secret_links;
 use super::ProgramPlan;
 use quorate_gateway::{SandboxGap, SandboxStatus};
 use quorate_sandbox::{
-    Author, KernelFeatures,
-    port::ProgramPorts,
-    sandbox::{
-        Sandbox,
-        access::{self, AccessList},
-        network::NetworkPlace,
-    },
+    AccessList, Author, KernelFeatures, NetworkPlace, ProgramPorts, Sandbox, sandbox::access,
 };
-use quorate_store::versions::{image::ImageStart, linked};
+use quorate_store::versions::{ImageStart, linked};
 use quorate_types::Digest;
 use quorate_version::Mechanism;
 use std::{
@@ -94,7 +88,7 @@ fn sandbox_with_paths(plan: &ProgramPlan) -> io::Result<Sandbox> {
 
 /// Returns which of the machine's files and folders a program may read.
 pub(super) fn access_of(plan: &ProgramPlan) -> io::Result<AccessList> {
-    AccessList::of(&sandbox_with_paths(plan)?, plan.line(), |name| env::var_os(name))
+    AccessList::of(&sandbox_with_paths(plan)?, plan.version.line(), |name| env::var_os(name))
 }
 
 impl ProgramPlan {

@@ -2,7 +2,7 @@
 
 use crate::agreed::AgreedValues;
 use quorate_sandbox::{Author, NoticeBoard, SandboxExceptions};
-use quorate_store::{files::file_times::FileTimes, states::InheritedFiles};
+use quorate_store::{files::FileTimes, states::InheritedFiles};
 use quorate_types::Index;
 use quorate_version::{
     Behaviour, Mechanism, Profile, Readiness, Version, rules::mechanism::AGREED_HOME,
@@ -86,11 +86,6 @@ impl ProgramPlan {
     /// Returns the path at which the program sees its private folder.
     pub(crate) fn seen_home(&self) -> &Path {
         if self.rules().has(Mechanism::Namespaces) { Path::new(AGREED_HOME) } else { &self.home }
-    }
-
-    /// Returns the command line as the operator wrote it.
-    pub(crate) fn line(&self) -> &str {
-        self.version.line()
     }
 
     pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {

@@ -1,7 +1,7 @@
 //! Tells operators under which rules a version runs, and what its checkpoints may lose.
 
 use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
-use quorate_sandbox::notices::Notices;
+use quorate_sandbox::Notices;
 use quorate_store::{
     states::KeptStates,
     versions::{NOTICES_FILE, ProgramVersions},

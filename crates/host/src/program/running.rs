@@ -36,14 +36,13 @@ use crate::{
 use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart};
-use quorate_sandbox::{Notice, messages::GuardMessage, sandbox::stop::Stopped};
+use quorate_sandbox::{GuardMessage, Notice, Stopped};
 use quorate_store::{
-    files::file_times::FileTimes,
-    versions::image::{
-        changes::Overlay,
-        further::{UsedFolders, remove_others},
-        mounted_times::MountedTimes,
-        shared,
+    files::FileTimes,
+    states::create_folder,
+    versions::{
+        MountedTimes, Overlay, UsedFolders,
+        image::{further::remove_others, shared},
     },
 };
 use quorate_system::blocking;
@@ -94,7 +93,7 @@ impl ProgramPlan {
         let store = self.store().versions();
         store.add_configured_inputs(&self.version)?;
         let inputs = store.prepare_inputs(&self.version)?;
-        self.create_folder(self.start_time())?;
+        create_folder(&self.home, (&self.version, self.inherits.as_ref()), self.start_time())?;
         machine::check_folder(rules, &self.home)?;
         if let Some(bundle) = &inputs.bundle {
             let program = rules.subnet().program;
@@ -162,7 +161,7 @@ impl ProgramPlan {
     }
 
     fn start_error(&self, reason: &dyn Display) -> ProgramError {
-        ProgramError::Start { command: self.line().to_owned(), reason: reason.to_string() }
+        ProgramError::Start { command: self.version.line().to_owned(), reason: reason.to_string() }
     }
 }
 
@@ -726,6 +725,6 @@ impl Program {
             .map(|running| running.own.output.last_lines())
             .unwrap_or_default();
         self.stop().await;
-        (self.plan.line().to_owned(), self.plan.start_timeout, output)
+        (self.plan.version.line().to_owned(), self.plan.start_timeout, output)
     }
 }

@@ -4,12 +4,11 @@ use super::{ProgramPlan, Saving, plan::SystemWatch};
 use quorate_replica::instance::FIRST_INDEX;
 use quorate_store::{
     Store,
-    states::{self, KeptStates, StartPoint},
+    states::{KeptStates, StartPoint},
     versions::{NOTICES_FILE, ProgramVersions},
 };
 use quorate_types::{Digest, Index};
-use quorate_version::{FilesError, Profile};
-use std::time::SystemTime;
+use quorate_version::Profile;
 
 impl ProgramPlan {
     /// Returns the store that lies beside its private folder.
@@ -65,10 +64,5 @@ impl ProgramPlan {
         let stored =
             states.last_switch().and_then(|last| states.versions().rules_of(&last.running));
         stored.unwrap_or_else(|| self.rules().clone())
-    }
-
-    /// Recreates the program's folder, and gives its files this modification time.
-    pub(crate) fn create_folder(&self, time: Option<SystemTime>) -> Result<(), FilesError> {
-        states::create_folder(&self.home, (&self.version, self.inherits.as_ref()), time)
     }
 }

@@ -6,11 +6,8 @@
 use super::{ProgramPlan, plan::SystemWatch};
 use quorate_gateway::ProgramWarning;
 use quorate_replica::instance::FIRST_INDEX;
-use quorate_sandbox::sandbox::access::AccessList;
-use quorate_store::versions::{
-    ProgramVersions,
-    system_record::{RECORD_FILE, Sighting, SystemRecord},
-};
+use quorate_sandbox::AccessList;
+use quorate_store::versions::{ProgramVersions, RECORD_FILE, Sighting, SystemRecord};
 use quorate_system::{
     entries::hash_file,
     files::{ignore_not_found, write},

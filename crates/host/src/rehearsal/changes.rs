@@ -8,10 +8,7 @@ use super::{
 use crate::program::ProgramPlan;
 use quorate_store::{
     files::local::{has_pid_name, is_cache},
-    versions::image::{
-        changes::{Listing, Overlay},
-        own_files::OwnFile,
-    },
+    versions::{Listing, Overlay, OwnFile},
 };
 use quorate_types::Digest;
 use quorate_version::layout::ROOTS;

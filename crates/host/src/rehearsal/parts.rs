@@ -14,7 +14,7 @@ use super::{
 use crate::{CallHistory, CallRules, FAILURES_OF_OUTAGE, InstanceMetrics, program::ProgramPlan};
 use quorate_ledger::Disk;
 use quorate_replica::{answers::is_unanswered, instance::CallLog as _};
-use quorate_store::states::{StartPoint, scratch::ScratchFiles};
+use quorate_store::states::{ScratchFiles, StartPoint};
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Digest, Index, UnixMillis};
 use quorate_version::Profile;

@@ -17,13 +17,10 @@ use crate::{
 use quorate_gateway::Audience;
 use quorate_ledger::Disk;
 use quorate_proof::sha256;
-use quorate_sandbox::{
-    Author, Notice, NoticeBoard, OUTSIDE_CALL,
-    sandbox::{guard::NOT_CONFINED, stop::Stopped},
-};
+use quorate_sandbox::{Author, NOT_CONFINED, Notice, NoticeBoard, OUTSIDE_CALL, Stopped};
 use quorate_store::{
     files::bytes_in,
-    states::{StartPoint, scratch::ScratchFiles},
+    states::{ScratchFiles, StartPoint},
 };
 use quorate_types::{Call, Digest, Exchange, Index, Request, Response, UnixMillis};
 use std::{ops::Range, sync::Arc, time::Duration};

@@ -1,7 +1,7 @@
 //! What a rehearsal needs of a program. Tests supply one without processes.
 
 use super::{kinds::Kind, verdict::Verdict};
-use quorate_store::versions::image::changes::Content;
+use quorate_store::versions::Content;
 use quorate_types::{Index, Request, Response};
 use std::{path::PathBuf, sync::Arc};
 

@@ -4,7 +4,7 @@ use super::{history::CallHistory, reset::ResetMethod, snapshots::InstanceSnapsho
 use crate::{call::instance::ServiceInstance, layer2::Unbatcher, status::state_loss::StateLoss};
 use quorate_ledger::Disk;
 use quorate_replica::instance::{CallLog as _, FIRST_INDEX, InstanceTracker, ReplayOrigin};
-use quorate_sandbox::{Notice, NoticeBoard, listener::Listener};
+use quorate_sandbox::{Listener, Notice, NoticeBoard};
 use quorate_types::Index;
 
 /// An instance that this replica does not run itself.

@@ -26,7 +26,7 @@ use quorate_replica::{
 use quorate_store::{
     MailSpool,
     files::{can_clone, reserve},
-    states::{StartPoint, dropped::stranded::StrandedFiles, served::ServedFiles},
+    states::{ServedFiles, StartPoint, StrandedFiles},
 };
 use quorate_types::{Call, Index, Request, Response};
 use quorate_version::{FilesError, Mechanism, route};

@@ -11,7 +11,7 @@ use quorate_proof::Policy;
 use quorate_rollup::units::Position;
 use quorate_sandbox::Author;
 use quorate_store::{
-    states::{KeptStates, NextState, OpenState, StartPoint, StateFile, kept_layer::KeptLayer},
+    states::{KeptLayer, KeptStates, NextState, OpenState, StartPoint, StateFile},
     versions::ProgramVersions,
 };
 use quorate_types::{Digest, Index, UnixMillis};

@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_gateway::{Audience, DifferenceStatus, Problem, ProgramWarning, codes};
 use quorate_replica::{answers::is_unanswered, instance::FIRST_INDEX};
-use quorate_store::states::dropped::stranded::StrandedFiles;
+use quorate_store::states::StrandedFiles;
 use quorate_system::{
     locked,
     metrics::{Counter, Exposition},

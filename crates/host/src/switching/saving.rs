@@ -13,7 +13,7 @@ use crate::{
     program::{Program, ProgramPlan, error::quote_output, report},
     status::state_loss::StateLoss,
 };
-use quorate_sandbox::sandbox::stop::Stopped;
+use quorate_sandbox::Stopped;
 use quorate_types::{Digest, UnixMillis};
 use quorate_version::Profile;
 use std::time::Duration;

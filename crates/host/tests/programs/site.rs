@@ -7,10 +7,10 @@ use quorate_host::{
     program::ProgramPlan,
 };
 use quorate_proof::{ChainRules, Coverage};
-use quorate_sandbox::{Notice, NoticeBoard, SandboxExceptions};
+use quorate_sandbox::{Notice, NoticeBoard};
 use quorate_store::states::KeptStates;
 use quorate_types::{Digest, Request, Salt, UnixMillis};
-use quorate_version::{Readiness, Version};
+use quorate_version::Version;
 use std::{fs, path::PathBuf};
 
 pub(crate) const NAME: &str = "shop.example";

@@ -30,11 +30,7 @@ use quorate_ledger::{
 };
 use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict};
 use quorate_replica::Snapshot;
-use quorate_store::{
-    Store,
-    states::{KeptStates, StateFile},
-    versions::ProgramVersions,
-};
+use quorate_store::{Store, states::StateFile, versions::ProgramVersions};
 use quorate_system::files::Staging;
 use quorate_types::{Head, Index, LogItem, Opening, Slot, StableCertificate};
 use quorate_version::FilesError;

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::exceptions::Author;
 use needs::NeededPaths;
+use quorate_system::lookup::LINKS_MAX;
 use quorate_version::{
     rules::user::USER_FILES,
     subnet::{Position, Subnet},
@@ -77,9 +78,6 @@ const OPEN_MAX: usize = 20_000;
 
 /// The maximum number of entries below a folder that are searched for Quorate's files.
 const SEARCH_MAX: usize = 20_000;
-
-/// The maximum number of links in one path, as in Linux.
-pub const LINKS_MAX: usize = 40;
 
 /// The paths that a program may read.
 #[derive(Debug, Default)]

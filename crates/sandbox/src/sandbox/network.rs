@@ -23,7 +23,7 @@
 mod channel;
 pub(super) mod files;
 pub(super) mod holder;
-pub mod inside;
+pub(crate) mod inside;
 mod links;
 mod names;
 pub(super) mod namespaces;

@@ -9,12 +9,10 @@
 
 mod folders;
 mod shipped;
-pub mod stranded;
+pub(crate) mod stranded;
 #[cfg(test)]
 mod tests;
 mod volumes;
-
-pub use stranded::StrandedFiles;
 
 use super::{KeptStates, folder::FolderIndex, served::ServedFiles};
 use crate::versions::image::further;

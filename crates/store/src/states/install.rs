@@ -40,11 +40,6 @@ pub fn create_folder(
 }
 
 impl InheritedFiles {
-    /// Returns the folder with the files of the version that has left these.
-    pub fn shipped(&self) -> Option<&Path> {
-        self.shipped.as_deref()
-    }
-
     /// Recreates a program's folder with the kept files and the new version's files.
     /// The state follows the rules of its writer, and `rules` are those of the new version.
     pub(crate) fn install(
@@ -150,7 +145,7 @@ pub struct InheritedFiles {
     /// The folder of the kept state.
     pub kept: PathBuf,
     /// The files that were shipped with the previous version, or `None` if no files were kept.
-    pub(crate) shipped: Option<PathBuf>,
+    pub shipped: Option<PathBuf>,
     /// The outdated folder in the store that the start may use up.
     pub(crate) spare: Option<PathBuf>,
     /// If the files are a dump, the scripts that load it.

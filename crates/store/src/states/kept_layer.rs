@@ -61,7 +61,7 @@ pub(crate) fn exists(folder: &Path) -> bool {
 }
 
 /// Returns the position of a kept state, or `None` without a layer 2.
-pub fn read_position(folder: &Path, next: Index) -> io::Result<Option<Position>> {
+pub(crate) fn read_position(folder: &Path, next: Index) -> io::Result<Option<Position>> {
     if !exists(folder) {
         return Ok(None);
     }

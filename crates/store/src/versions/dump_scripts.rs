@@ -36,10 +36,14 @@ impl ProgramVersions {
         if !path.exists() {
             return Err(refusal(&path, "it is missing; pass it with --dump"));
         }
-        let script = DumpScript::read(&path)?;
-        if script.hash() != *hash {
-            return Err(refusal(&path, format!("its hash is not {hash}; restore the original")));
-        }
-        Ok(script)
+        read_script_with(hash, &path)
     }
+}
+
+pub(super) fn read_script_with(hash: &Digest, path: &Path) -> Result<DumpScript, FilesError> {
+    let script = DumpScript::read(path)?;
+    if script.hash() != *hash {
+        return Err(refusal(path, format!("its hash is not {hash}; restore the original")));
+    }
+    Ok(script)
 }

@@ -23,14 +23,14 @@
 //! | `own_files` | stores the replica's own files in the state |
 
 pub(crate) mod adopted;
-pub mod carried;
+pub(crate) mod carried;
 pub mod changes;
 pub(crate) mod filled;
 pub mod further;
-pub mod mounted_times;
+pub(crate) mod mounted_times;
 mod mounts;
-pub mod own_files;
-pub mod service;
+pub(crate) mod own_files;
+pub(crate) mod service;
 pub mod shared;
 pub(crate) mod shipped;
 #[cfg(test)]

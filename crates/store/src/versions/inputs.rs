@@ -3,13 +3,17 @@
 
 use super::{
     ProgramVersions,
+    dump_scripts::read_script_with,
     image::{ImageStart, further::FurtherStart},
 };
 use crate::store_folder::UNFINISHED_PREFIX;
 use quorate_image::check_ports;
 use quorate_types::Digest;
-use quorate_version::{Bundle, DumpScript, FilesError, RootId, Version};
-use std::{collections::BTreeMap, path::PathBuf};
+use quorate_version::{Bundle, DumpScript, EnvFile, FilesError, RootId, Version};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 /// One of them.
 #[derive(Clone, Copy, Debug)]
@@ -132,53 +136,41 @@ impl ProgramVersions {
         self.contains(version) && self.missing_inputs(version).is_empty()
     }
 
+    /// Stores a copy of the input in a file, which must have its hash, unless it is stored.
+    pub(super) fn add_input(&self, input: Input, file: &Path) -> Result<(), FilesError> {
+        match input {
+            _ if self.input_path(input).exists() => Ok(()),
+            Input::Root { id, .. } => self.roots().add(id, file),
+            Input::Variables(hash) => self.add_env_file(&hash, &EnvFile::read(file)?),
+            Input::Bundle(hash) => self.add_bundle(&hash, file),
+            Input::Script(hash) => self.add_script(&read_script_with(&hash, file)?),
+        }
+    }
+
     /// Copies what a stored version lacks from another store, as far as that has it.
     pub(super) fn copy_inputs(&self, source: &Self, version: &Digest) -> Result<(), FilesError> {
-        let rules = self.rules_of(version).unwrap_or_default();
-        for root in rules.root_ids().filter(|root| source.roots().archive(*root).path.exists()) {
-            self.roots().add(root, &source.roots().archive(root).path)?;
-        }
-        for hash in rules.scripts().filter(|hash| source.has_script(hash)) {
-            self.add_script(&source.read_script(&hash)?)?;
-        }
-        if let Some(hash) = rules.bundle_hash().filter(|hash| source.bundle_path(hash).exists()) {
-            self.add_bundle(&hash, &source.bundle_path(&hash))?;
-        }
-        match rules.env_file_hash() {
-            Some(hash) if source.env_file_path(&hash).exists() => {
-                self.copy_env_file(&hash, &source.env_file_path(&hash))
-            }
-            _ => Ok(()),
-        }
+        let files = self.inputs_of(version).into_iter().map(|it| (it, source.input_path(it)));
+        files.filter(|(_, file)| file.exists()).try_for_each(|(it, file)| self.add_input(it, &file))
     }
 
     /// Copies what a version needs from the files that it names, as far as those exist.
     pub fn add_configured_inputs(&self, version: &Version) -> Result<(), FilesError> {
-        let (rules, inputs) = (version.profile(), &version.inputs);
-        if let Some(root) = rules.root_id()
-            && let Some(archive) = &inputs.root
-            && archive.exists()
-        {
-            self.roots().add(root, archive)?;
-        }
-        for (name, id) in rules.further_ids() {
-            if let Some(archive) = inputs.images.get(name).filter(|archive| archive.exists()) {
-                self.roots().add(id, archive)?;
-            }
-        }
+        let (rules, files) = (version.profile(), &version.inputs);
+        let root = |id: RootId| Input::Root { id, option: id.option() };
+
+        let further =
+            rules.further_ids().map(|(name, id)| Some((root(id), files.images.get(name)?)));
+        let own = [
+            rules.root_id().map(root).zip(files.root.as_ref()),
+            rules.bundle_hash().map(Input::Bundle).zip(files.bundle.as_ref()),
+            rules.env_file_hash().map(Input::Variables).zip(files.env_file.as_ref()),
+        ];
         if rules.scripts().any(|hash| !self.has_script(&hash)) {
-            for path in inputs.scripts.iter().filter(|path| path.exists()) {
+            for path in files.scripts.iter().filter(|path| path.exists()) {
                 self.add_script(&DumpScript::read(path)?)?;
             }
         }
-        if let Some((hash, file)) = rules.bundle_hash().zip(inputs.bundle.as_ref())
-            && file.exists()
-        {
-            self.add_bundle(&hash, file)?;
-        }
-        match (rules.env_file_hash(), &inputs.env_file) {
-            (Some(hash), Some(file)) if file.exists() => self.copy_env_file(&hash, file),
-            _ => Ok(()),
-        }
+        let named = own.into_iter().chain(further).flatten();
+        named.filter(|(_, file)| file.exists()).try_for_each(|(it, file)| self.add_input(it, file))
     }
 }

@@ -19,7 +19,7 @@ use quorate_system::{
     files::{make_folder, rename, short, write},
 };
 use quorate_types::{Digest, Sha256, Wire as _};
-use quorate_version::{DumpScript, EnvFile, FilesError, Readiness};
+use quorate_version::{FilesError, Readiness};
 use std::{
     fs::{self, File},
     io::{self, BufReader, Write as _},
@@ -240,15 +240,7 @@ impl ProgramVersions {
                         .map_err(FilesError::at(path))
                 })
             }
-            Some(Input::Variables(_)) => self.add_env_file(hash, &EnvFile::read(path)?),
-            Some(Input::Bundle(_)) => self.add_bundle(hash, path),
-            Some(Input::Script(_)) => {
-                let script = DumpScript::read(path)?;
-                if script.hash() != *hash {
-                    return Err(FilesError::at(path)(io::Error::other("it is another script")));
-                }
-                self.add_script(&script)
-            }
+            Some(input) => self.add_input(input, path),
             None => Err(FilesError::at(path)(io::Error::other("its version is gone"))),
         }
     }

@@ -3,7 +3,7 @@
 use super::{ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
 use quorate_types::Digest;
 use quorate_version::{Change, FilesError, Mechanism, Profile, ProfileChange, Version};
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 /// What a replica that lacks a version learns from other members.
 #[derive(Clone, Debug, Default)]
@@ -32,18 +32,7 @@ impl ProgramVersions {
 
     /// Like [`Self::add`], but the version inherits the rules of the first one and of those that
     /// the log has `decided`, oldest first. If it is one of the latter and is missing, it gets its
-    /// own rules.
-    pub fn add_deployed(
-        &self,
-        command: &str,
-        files: Option<&Path>,
-        decided: &[Digest],
-    ) -> Result<(Digest, bool), FilesError> {
-        self.add_with_hints(command, files, decided, &Hints::default())
-    }
-
-    /// Like [`Self::add_deployed`], and also looks for a missing version with the help of other
-    /// members.
+    /// own rules, which the hints of other members help to find.
     pub fn add_with_hints(
         &self,
         command: &str,

@@ -42,7 +42,7 @@ pub struct SystemRecord {
 }
 
 /// Looks at a file, given its last sighting. Returns `None` if the program may not read it.
-pub type Look<'a> = &'a dyn Fn(&str, Sighting) -> Option<Sighting>;
+pub(crate) type Look<'a> = &'a dyn Fn(&str, Sighting) -> Option<Sighting>;
 
 impl SystemRecord {
     /// A missing or damaged record is empty.

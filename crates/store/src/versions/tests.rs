@@ -8,7 +8,7 @@ use quorate_image::{
 };
 use quorate_types::Digest;
 use quorate_version::{
-    DumpScript, Mechanism, Profile, ProfileChange, RootId,
+    DumpScript, FilesError, Mechanism, Profile, ProfileChange, RootId,
     fixtures::{bundle, variables as parse},
     roots::{Layout, UnpackedRoot},
 };
@@ -234,4 +234,15 @@ fn a_version_of_a_later_release_gives_an_error_but_is_neither_missing_nor_damage
     fs::write(versions.folder(&later).join("line"), text.replace("folder", "fnlder")).unwrap();
     states.start_point(&fixture.plan.version).unwrap();
     assert_eq!(versions.set_damaged_version_aside(&later), Ok(true));
+}
+
+impl ProgramVersions {
+    pub(crate) fn add_deployed(
+        &self,
+        command: &str,
+        files: Option<&Path>,
+        decided: &[Digest],
+    ) -> Result<(Digest, bool), FilesError> {
+        self.add_with_hints(command, files, decided, &super::Hints::default())
+    }
 }

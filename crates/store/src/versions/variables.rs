@@ -7,7 +7,7 @@
 use crate::versions::ProgramVersions;
 use quorate_types::Digest;
 use quorate_version::{EnvFile, FilesError, env_file::refusal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 impl ProgramVersions {
     pub(crate) fn env_file_path(&self, hash: &Digest) -> PathBuf {
@@ -20,14 +20,6 @@ impl ProgramVersions {
         self.store.create_once(&self.env_file_path(hash), |copy| {
             file.write(copy).map_err(FilesError::at(copy))
         })
-    }
-
-    /// Like [`Self::add_env_file`], but reads the file only if the variables are missing.
-    pub(crate) fn copy_env_file(&self, hash: &Digest, source: &Path) -> Result<(), FilesError> {
-        if self.env_file_path(hash).exists() {
-            return Ok(());
-        }
-        self.add_env_file(hash, &EnvFile::read(source)?)
     }
 
     pub(crate) fn read_env_file(&self, hash: &Digest) -> Result<EnvFile, FilesError> {

@@ -1,7 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use quorate_sandbox::sandbox::access::INHERITED;
+use quorate_sandbox::INHERITED;
 use quorate_version::{Profile, layout, subnet::Peer};
 use std::{ffi::OsString, path::Path};
 

@@ -1,7 +1,7 @@
 //! Checks that this machine offers what a version needs.
 
 use crate::program::ProgramError;
-use quorate_sandbox::{KernelFeatures, sandbox::kernel::Probe, threads};
+use quorate_sandbox::{KernelFeatures, Probe, threads};
 use quorate_store::{files::file_times, versions::ProgramVersions};
 use quorate_system::{entries, locked};
 use quorate_version::{FilesError, Mechanism, Profile};

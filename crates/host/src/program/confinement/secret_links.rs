@@ -1,7 +1,8 @@
 //! Finds where the links among a member's keys and data lead. Their targets hold its secrets too.
 
 use crate::program::SecretFolders;
-use quorate_sandbox::sandbox::access::{LINKS_MAX, resolve};
+use quorate_sandbox::sandbox::access::resolve;
+use quorate_system::lookup::LINKS_MAX;
 use std::{
     collections::BTreeSet,
     fs, io,

@@ -5,7 +5,7 @@
 //!
 //! From edition 5 on, a pause consists of such jumps, each of one *step*.
 
-use quorate_sandbox::request_starts::STEADY_OFFSET;
+use quorate_sandbox::STEADY_OFFSET;
 use std::time::Duration;
 
 /// For so long, all timers fire.

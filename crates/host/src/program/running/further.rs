@@ -28,8 +28,8 @@ use crate::{
     agreed::AgreedValues,
     program::{ProgramError, ProgramPlan},
 };
-use quorate_sandbox::{MissingPorts, Notice, messages::GuardMessage, sandbox::stop::Stopped};
-use quorate_store::versions::image::carried::WorkerFiles;
+use quorate_sandbox::{GuardMessage, MissingPorts, Notice, Stopped};
+use quorate_store::versions::WorkerFiles;
 use quorate_version::{FilesError, Readiness, Version, layout};
 use std::{future::poll_fn, task::Poll, time::Duration};
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,7 @@
 //! Shows other threads what keeps a running program from doing its job.
 
 use quorate_gateway::{Audience, Problem};
-use quorate_sandbox::{descendants::name_of, threads::Obstacle};
+use quorate_sandbox::{Obstacle, descendants::name_of};
 use quorate_system::locked;
 use quorate_types::UnixMillis;
 use std::{

@@ -3,7 +3,7 @@
 //! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
 //! instances get that signal just after the same request, so several could lose the same write.
 
-use quorate_sandbox::descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, is_tree_busy};
+use quorate_sandbox::{IDLE_SAMPLES, SAMPLE_PERIOD, descendants::is_tree_busy};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -2,7 +2,7 @@
 
 use super::{part::PreparedPart, running_part::RunningPart, timeline::with_timers, wiring::Wiring};
 use crate::program::ProgramError;
-use quorate_sandbox::sandbox::stop::Stopped;
+use quorate_sandbox::Stopped;
 use std::time::Duration;
 use tokio::time::timeout;
 

@@ -9,7 +9,7 @@
 use super::Program;
 use crate::agreed::ProgramSecret;
 use quorate_replica::mail::MailId;
-use quorate_sandbox::mail_file::{MailFile, WrittenMail};
+use quorate_sandbox::{MailFile, WrittenMail};
 use quorate_store::{MailSpool, SpooledMail};
 use quorate_types::{Call, Index, UnixMillis};
 use quorate_version::FilesError;

@@ -5,7 +5,7 @@
 
 use super::{jobs, part::PreparedPart, wiring::Wiring};
 use crate::program::ProgramError;
-use quorate_sandbox::sandbox::{guard::NOT_CONFINED, stop::Stopped};
+use quorate_sandbox::{NOT_CONFINED, Stopped};
 use quorate_system::files::ignore_not_found;
 use quorate_version::{FilesError, OneOff, layout};
 use std::{

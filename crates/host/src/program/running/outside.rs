@@ -3,7 +3,7 @@
 //! What it writes before its first request does not count, because each start repeats it.
 
 use quorate_sandbox::{Notice, NoticeBoard};
-use quorate_store::versions::image::changes::{FileTime, Overlay, changed_at};
+use quorate_store::versions::{FileTime, Overlay, image::changes::changed_at};
 use std::{
     collections::BTreeSet,
     fs::File,

@@ -2,7 +2,7 @@
 
 use super::{VersionRules, further::FurtherImages};
 use crate::program::{ProgramPlan, people::CookieTable};
-use quorate_store::versions::image::{carried::CarriedFiles, own_files::OwnFile};
+use quorate_store::versions::{CarriedFiles, OwnFile};
 use quorate_system::locked;
 use quorate_types::UnixMillis;
 use quorate_version::FilesError;

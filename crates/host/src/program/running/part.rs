@@ -14,31 +14,16 @@ use crate::{
     },
 };
 use quorate_sandbox::{
-    Author,
-    clock_file::ClockFile,
-    messages::{GuardMessage, TimerPaths, TracedProgram},
-    port::ProgramPorts,
-    preload,
-    sandbox::{
-        self,
-        guard::{GuardedJob, ProcessRole},
-        launch,
-        stop::restore_stop_signal,
-    },
-    timer_file::TimerFile,
+    Author, ClockFile, GuardMessage, GuardedJob, ProcessRole, ProgramPorts, TimerFile, TimerPaths,
+    TracedProgram, preload,
+    sandbox::{self, launch, stop::restore_stop_signal},
 };
 use quorate_store::{
     files,
-    states::{InheritedFiles, folder},
+    states::folder,
     versions::{
-        image::{
-            ImageStart,
-            carried::{CarriedFiles, WorkerFiles},
-            changes::Overlay,
-            further::{self, FurtherStart},
-            service::ServiceStart,
-        },
-        inputs::PreparedInputs,
+        CarriedFiles, FurtherStart, ImageStart, Overlay, PreparedInputs, ServiceStart, WorkerFiles,
+        image::further,
     },
 };
 use quorate_system::Child;
@@ -254,7 +239,7 @@ impl Part {
         }
         if let Some(image) = &mut self.image {
             image.prepare_mounts([&self.program_home, &plan.home], plan.start_time())?;
-            let last_files = plan.inherits.as_ref().and_then(InheritedFiles::shipped);
+            let last_files = plan.inherits.as_ref().and_then(|it| it.shipped.as_deref());
             image.fill_volumes(
                 &plan.home,
                 plan.start_time(),
@@ -275,7 +260,7 @@ impl Part {
                 String::new()
             }
             (None, Some(words)) => quote_all(&words),
-            (None, None) => plan.line().to_owned(),
+            (None, None) => plan.version.line().to_owned(),
         };
         let mut command = plan.load_modules(plan.rules(), &line)?;
         if let Some(Task::Script(script, _verb)) = &self.task {
@@ -457,8 +442,8 @@ impl PreparedPart {
             _ if self.part.is_further() && self.part.service().is_none() => {
                 format!("--with {name}")
             }
-            Some(_) => plan.line().to_owned(),
-            None => plan.expand(plan.line(), port),
+            Some(_) => plan.version.line().to_owned(),
+            None => plan.expand(plan.version.line(), port),
         }
     }
 

@@ -4,7 +4,7 @@
 //! unless its version names them, the start also goes on after a quiet time. Real time never
 //! decides, or a slow member's program would find fewer ports open.
 
-use quorate_sandbox::{MissingPorts, descendants::is_tree_busy, listener::Listener};
+use quorate_sandbox::{Listener, MissingPorts, descendants::is_tree_busy};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::Instant;
 

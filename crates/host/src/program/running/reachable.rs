@@ -5,10 +5,7 @@
 use crate::listeners;
 use quorate_client::Endpoint;
 use quorate_sandbox::{
-    Notice, NoticeBoard,
-    descendants::process_tree,
-    listener::{self, Listener, TCP, UDP},
-    port_range,
+    Listener, Notice, NoticeBoard, TCP, UDP, descendants::process_tree, listener, port_range,
 };
 use quorate_version::{Mechanism, Profile};
 use std::{cell::LazyCell, collections::BTreeSet, fs, time::Duration};

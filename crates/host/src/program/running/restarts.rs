@@ -30,7 +30,7 @@ use super::{
     timeline::with_timers,
 };
 use crate::program::ProgramError;
-use quorate_sandbox::{messages::GuardMessage, sandbox::stop::Stopped};
+use quorate_sandbox::{GuardMessage, Stopped};
 use quorate_types::{Digest, UnixMillis};
 use quorate_version::{RestartPolicy, restart_policy::RestartSchedule};
 use tokio::time::{Instant, sleep};

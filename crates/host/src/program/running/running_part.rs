@@ -7,13 +7,8 @@ use super::{
     timeline::{Timeline, with_timers},
 };
 use crate::program::{ProgramError, running::outside::OutsideWrites};
-use quorate_sandbox::{
-    clock_file::ClockFile,
-    messages::GuardMessage,
-    port::ProgramPorts,
-    sandbox::{self, stop::Stopped},
-};
-use quorate_store::versions::image::carried::WorkerFiles;
+use quorate_sandbox::{ClockFile, GuardMessage, ProgramPorts, Stopped, sandbox};
+use quorate_store::versions::WorkerFiles;
 use quorate_system::Child;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use std::{fs, path::PathBuf, time::Duration};

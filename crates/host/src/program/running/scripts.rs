@@ -5,13 +5,10 @@
 
 use super::{Health, Program, part::Part, timeline::with_timers, wiring::Wiring};
 use crate::program::{ProgramError, ProgramPlan, ScriptFailure};
-use quorate_sandbox::{
-    Author,
-    sandbox::{guard::NOT_CONFINED, stop::Stopped},
-};
+use quorate_sandbox::{Author, NOT_CONFINED, Stopped};
 use quorate_store::{
     files,
-    versions::image::further::{UsedFolders, remove_others},
+    versions::{UsedFolders, image::further::remove_others},
 };
 use quorate_system::room::Room;
 use quorate_version::{DumpRules, DumpScript, FilesError, Profile, parse_digest};

@@ -1,7 +1,7 @@
 //! The mechanism `settle`: a request waits until the program has finished the last one's work.
 
 use super::{health::Health, output::OutputProbe, running_part::RunningPart};
-use quorate_sandbox::{Notice, NoticeBoard, threads::Threads};
+use quorate_sandbox::{Notice, NoticeBoard, Threads};
 use quorate_system::Child;
 use std::{
     collections::BTreeMap,

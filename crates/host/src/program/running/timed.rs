@@ -7,7 +7,7 @@ use super::{
 };
 use crate::program::ProgramPlan;
 use quorate_proof::sha256;
-use quorate_sandbox::{Notice, messages::GuardMessage};
+use quorate_sandbox::{GuardMessage, Notice};
 use quorate_types::{Digest, UnixMillis};
 use std::time::Duration;
 use tokio::time::Instant;

@@ -54,10 +54,7 @@ use super::{
 use crate::program::ProgramPlan;
 use quorate_replica::ticks::ProgramClock;
 use quorate_sandbox::{
-    Notice,
-    clock_file::ClockFile,
-    request_starts::{REQUEST_STEP, STEADY_OFFSET},
-    timer_file::{LoggedTime, TimerFile, TimerOrder, TimerReport},
+    ClockFile, LoggedTime, Notice, REQUEST_STEP, STEADY_OFFSET, TimerFile, TimerOrder, TimerReport,
 };
 use quorate_system::clock::since_epoch;
 use quorate_types::UnixMillis;

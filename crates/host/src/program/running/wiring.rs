@@ -12,14 +12,8 @@ use crate::program::{
 };
 use quorate_client::Endpoint;
 use quorate_sandbox::{
-    Author,
-    listener::{self, Listener},
-    mail_file::MailFile,
-    port::{ExposedPorts, ProgramPorts},
-    sandbox::{
-        guard::ProcessRole,
-        network::{NetworkPlace, NetworkPlan, inside::Inside},
-    },
+    Author, ExposedPorts, Inside, Listener, MailFile, NetworkPlace, NetworkPlan, ProcessRole,
+    ProgramPorts, listener,
 };
 use quorate_system::Child;
 use quorate_version::{

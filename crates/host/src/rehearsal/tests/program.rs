@@ -10,7 +10,7 @@ use crate::rehearsal::{
     verdict::Verdict,
 };
 use quorate_proof::sha256;
-use quorate_store::versions::image::changes::Content;
+use quorate_store::versions::Content;
 use quorate_types::{Exchange, Index, Request, Response};
 use std::{collections::BTreeMap, sync::Arc};
 

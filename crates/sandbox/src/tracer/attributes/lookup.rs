@@ -1,15 +1,13 @@
 //! Resolves a path as a thread sees it.
 
 use crate::tracer::thread::Thread;
+use quorate_system::lookup::LINKS_MAX;
 use std::{
     fs::Metadata,
     io::ErrorKind,
     os::unix::fs::MetadataExt as _,
     path::{Component, Path, PathBuf},
 };
-
-/// How many links a path may have, as in Linux.
-const LINKS_MAX: usize = 40;
 
 /// Returns the path by which the tracer reaches one of the thread's paths that has no links.
 pub(super) fn outside(thread: Thread, path: &Path) -> PathBuf {

@@ -1,5 +1,6 @@
 use super::*;
 use crate::states::{
+    StrandedFiles,
     switch::{DumpOrder, NextState},
     tests::Fixture,
 };

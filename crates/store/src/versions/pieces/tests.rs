@@ -1,7 +1,7 @@
 use super::*;
 use crate::states::tests::Fixture;
 use quorate_image::RootArchive;
-use quorate_version::{DumpRules, Profile};
+use quorate_version::{DumpRules, DumpScript, EnvFile, Profile};
 use std::{os::unix::fs::PermissionsExt as _, time::Duration};
 
 const FILES: [(&str, &str); 5] = [
