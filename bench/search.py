@@ -35,6 +35,7 @@ def fill(cluster: Cluster, entries: int, body_bytes: int) -> None:
 
 def timed(command: list[str], work: Path) -> tuple[float, float]:
     """Returns the seconds, and the peak memory in MB."""
+    (work / "proof").unlink(missing_ok=True)
     began = time.monotonic()
     # `grep` stops at its first match if it writes to /dev/null.
     with (work / "found").open("w") as out:
@@ -81,7 +82,7 @@ def main() -> None:
     options = parser.parse_args()
     log = f"{options.binary} {LOG}"
     with temporary_cluster(options.binary, options.port) as cluster:
-        cluster.create("--replicas 1", count=1)
+        cluster.create()
         fill(cluster, options.entries // 10, options.body)
         cluster.run("backup --config cluster/r0/quorate.toml --no-audit small")
         moment = cluster.run(f"{LOG} --last 1")["time"]

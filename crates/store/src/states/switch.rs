@@ -11,7 +11,7 @@ use super::{
     stamps::HashCache,
     start::StartPoint,
 };
-use crate::{files, store::Store, versions::read_version};
+use crate::{files, versions::read_version};
 use quorate_system::{
     files::{make_folder, rename},
     locked,
@@ -219,7 +219,7 @@ impl KeptStates {
     /// Creates the store of a replica whose instance wrote `shop.db` and was kept before `next`.
     #[cfg(any(test, feature = "fixtures"))]
     pub fn kept_for_test(home: &Path, next: u64, text: &str) -> Self {
-        let states = Store::of_program(home).states();
+        let states = crate::Store::of_program(home).states();
         for folder in [layout::work(home), layout::user_home(home)] {
             fs::create_dir_all(folder).unwrap();
         }
