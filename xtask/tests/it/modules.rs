@@ -42,8 +42,8 @@ const CONFIG_LAYERS: [&str; 12] = [
 ];
 
 /// The modules of `host`, likewise.
-const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching status call program agreed \
-     listeners epochs";
+const HOST_LAYERS: &str = "worker rehearsal reads restore layer2 switching status call program \
+                           agreed listeners epochs";
 
 /// The modules of `host::program`, likewise.
 const PROGRAM_LAYERS: &str =
