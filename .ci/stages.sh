@@ -79,6 +79,8 @@ stage_build() {
 
 # It follows `build` in the same target folder, and so reuses its build scripts and macros.
 stage_lints() {
+    # The tests' dependencies switch on features that the product's own build lacks.
+    run_cargo clippy --locked --package quorate-cli -- -D warnings
     run_cargo clippy --locked --workspace --all-targets -- -D warnings
     executed "$ARTIFACTS" "units without a warning"
 }

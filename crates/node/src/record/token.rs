@@ -17,7 +17,7 @@ const VALID_MS: u64 = 3_600_000;
 /// If the data folder cannot be written.
 pub fn issue(data: &Path, now: UnixMillis) -> io::Result<String> {
     let mut secret = [0; 32];
-    getrandom::fill(&mut secret).map_err(io::Error::other)?;
+    getrandom::fill(&mut secret).map_err(|error| io::Error::other(error.to_string()))?;
     let token = hex::encode(secret);
     let line = format!("{} {}\n", sha256(token.as_bytes()), now.0 + VALID_MS);
     files::write(&data.join(FILE), line).and(Ok(token))
