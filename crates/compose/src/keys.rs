@@ -10,10 +10,10 @@ pub(crate) const OWN: &str = "x-quorate";
 
 pub(crate) const HONOURED: &str = "image pull_policy command entrypoint environment env_file user \
     working_dir stop_signal ports expose depends_on links hostname container_name networks volumes \
-    tmpfs configs secrets profiles restart extends";
+    tmpfs configs secrets profiles restart extends read_only";
 
 pub(crate) const IGNORED: &str = "logging label* annotations attach develop tty stdin_open \
-    init read_only stop_grace_period cap_drop group_add dns*";
+    init stop_grace_period cap_drop group_add dns*";
 
 pub(crate) const NOTED: &str = "healthcheck build security_opt extra_hosts cap_add sysctls cpu* \
     mem* oom_* blkio_config pids_limit shm_size ulimits storage_opt deploy";

@@ -62,6 +62,7 @@ impl DraftService {
             aliases: read_aliases(item),
             mounts: BTreeMap::new(),
             restart: read_restart(item),
+            read_only: item.flag_of("read_only").unwrap_or_default(),
         };
         let own_key = |key| own.as_ref()?.get(key);
         Self {

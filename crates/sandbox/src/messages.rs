@@ -53,6 +53,8 @@ pub struct TracedProgram {
     pub names_root: bool,
     /// How it is treated.
     pub behaviour: Behaviour,
+    /// Whether its root is read-only by its own choice.
+    pub is_read_only: bool,
     /// The signal that its first process gets at a stop.
     pub stop_signal: i32,
     /// For an image, the folders of its state, as it sees them.

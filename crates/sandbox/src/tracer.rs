@@ -184,8 +184,9 @@ enum AfterCall {
     Kill,
     /// Looks at a file that may have been opened for writing.
     Opened,
-    /// Hides that a file whose mode or times were set is read-only.
-    Touched,
+    /// Hides that a file whose mode or times were set is read-only. With the call, it
+    /// hides that only for a device.
+    Touched(Option<privileges::Touch>),
     Stat(PendingStat),
     /// Changes only the owner in the answer.
     Owner(Answer, Viewer),
@@ -201,6 +202,7 @@ enum AfterCall {
 pub(crate) struct Tracer {
     init: i32,
     behaviour: Behaviour,
+    is_read_only: bool,
     /// Whether init has started the program. What init does is not the same in all releases.
     is_running: bool,
     clock: Clock,
@@ -240,6 +242,7 @@ impl Tracer {
             init,
             users: has_users.then(|| Users::new(&program.user)),
             behaviour: program.behaviour,
+            is_read_only: program.is_read_only,
             is_running: false,
             clock: Clock::new(program.behaviour, files.clock),
             timers: files.timers.map(|file| Timers::new(file, program.behaviour)),
@@ -527,7 +530,7 @@ impl Tracer {
         let users = self.users.as_mut()?;
         let action = users.handle(call, &mut self.processes.family);
         self.attributes.announce_users(users.changes);
-        action.or_else(|| privileges::handle(call))
+        action.or_else(|| privileges::handle(call, self.is_read_only))
     }
 
     fn answer_for_file(&mut self, call: &SystemCall) -> Option<Action> {
@@ -559,7 +562,7 @@ impl Tracer {
                 self.processes.deaths.finish(thread);
                 Some(())
             }
-            (AfterCall::Touched, _) => privileges::finish_touch(thread, result),
+            (AfterCall::Touched(call), _) => privileges::finish_touch(thread, call, result),
             (AfterCall::Opened, None) => {
                 self.processes.keepers.on_failed_open(-result);
                 None

@@ -153,6 +153,9 @@ pub struct Service {
     /// After which of its exits it starts again.
     #[serde(skip_serializing_if = "is_default")]
     pub restart: RestartPolicy,
+    /// Whether it can write only to its mounts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub read_only: bool,
 }
 
 /// What a service finds at a path.
@@ -340,12 +343,16 @@ impl Bundle {
     #[must_use]
     pub fn in_edition(&self, edition: u8) -> Self {
         let behaviour = Behaviour::of(Basis { edition, image: true, ..Basis::default() });
-        let has_policy = |service: &Service| service.restart != RestartPolicy::No;
-        if behaviour.restarts_services || !self.contents.services.iter().any(has_policy) {
+        let known = |service: &Service| Service {
+            restart: if behaviour.restarts_services { service.restart } else { RestartPolicy::No },
+            read_only: service.read_only && behaviour.has_read_only_roots,
+            ..service.clone()
+        };
+        let services = Vec::from_iter(self.contents.services.iter().map(known));
+        if services == self.contents.services {
             return self.clone();
         }
-        let mut contents = self.contents().clone();
-        contents.services.iter_mut().for_each(|service| service.restart = RestartPolicy::No);
+        let contents = BundleContents { services, ..self.contents().clone() };
         Self { hash: sha256(&text_of(&contents)), contents: Arc::new(contents) }
     }
 

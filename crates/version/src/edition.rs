@@ -699,6 +699,13 @@ table! {
     ///
     /// No program notices that, but all members must give a mail the same ID.
     names_mail_by_job: Edition(6),
+
+    /// Whether a service's `read_only` holds.
+    ///
+    /// **The root of such a service.** It is mounted read-only, except for a dump script. Setting
+    /// the mode or the times of any read-only file but a device fails with `EROFS` there. Before,
+    /// the key was ignored.
+    has_read_only_roots: Images(6),
 }
 
 impl Behaviour {

@@ -40,6 +40,8 @@ pub struct ImageFolders {
     pub keeps_libraries: bool,
     /// Whether the overlay has the changes of an earlier run, and so the replica's files in `/etc`.
     pub is_used: bool,
+    /// Whether only its mounts are writable.
+    pub is_read_only: bool,
 }
 
 impl ImageFolders {

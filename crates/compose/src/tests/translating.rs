@@ -265,6 +265,17 @@ proptest! {
 }
 
 #[test]
+fn read_only_enters_the_bundle_from_edition_6_on() {
+    let desktop = Desktop::new();
+    let read = |keys: &str| desktop.read(&format!("services: {{web: {{SHOP, {keys}}}}}"));
+    let [plain, closed] = ["read_only: no", "read_only: True"].map(|it| read(it).unwrap().bundle);
+    let is_closed = |bundle: &quorate_version::Bundle| bundle.service("web").unwrap().read_only;
+    assert!(is_closed(&closed.in_edition(6)) && !is_closed(&plain));
+    assert_eq!(closed.in_edition(5).hash(), plain.hash());
+    assert!(read("read_only: mostly").unwrap_err().contains("true or false"));
+}
+
+#[test]
 fn a_restart_policy_enters_the_bundle_from_edition_6_on() {
     use quorate_version::RestartPolicy::{Always, No, OnFailure};
     let desktop = Desktop::new();

@@ -74,7 +74,8 @@ pub(super) fn enter(
         } else {
             write_etc(access, &home, image)?;
         }
-        let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
+        let mut writable = Vec::from(["/dev/pts", "/dev/shm"].map(in_new_root));
+        writable.extend((!image.is_read_only).then(|| in_new_root("/")));
         for folder in ["/dev", AGREED_HOME] {
             mount_tmpfs(&in_new_root(folder), c"mode=755")?;
         }
@@ -88,6 +89,9 @@ pub(super) fn enter(
             .try_for_each(|(source, target)| mounts::create_mount_point(&source, &target))?;
         all.iter()
             .try_for_each(|mount| mounts::create_mount_point(&mount.source, &mount.target))?;
+        if image.is_read_only {
+            fs::create_dir_all(resolved(&image.working)?).map_err(context("the working folder"))?;
+        }
         for (path, target) in &access.links {
             let parent = resolved(path.parent().unwrap_or(path))?;
             mounts::link(target, &parent.join(path.file_name().unwrap_or_default()))?;

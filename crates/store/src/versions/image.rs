@@ -131,6 +131,7 @@ impl ImageStart {
                 holds_further: version.has_further_folder(),
                 keeps_libraries: version.behaviour().keeps_libraries,
                 is_used: false,
+                is_read_only: false,
                 hosts: version.further_names(),
                 host_name: rules.name.clone(),
             },

@@ -158,6 +158,7 @@ fn compare_services(sides: [&Side<'_>; 2], [old, new]: [&Service; 2]) -> Vec<Str
         ("working folder", old.working_folder != new.working_folder),
         ("stop signal", old.stop_signal != new.stop_signal),
         ("restart", old.restart != new.restart),
+        ("read_only", old.read_only != new.read_only),
         ("ports", old.exposed != new.exposed || ports(sides[0]) != ports(sides[1])),
         ("names", old.host_name != new.host_name || old.aliases != new.aliases),
     ];

@@ -202,6 +202,8 @@ impl Part {
         part.plan.system = None;
         if let Some(image) = part.image.as_mut().filter(|image| image.service.is_some()) {
             image.add_missing_account();
+            // A script needs temporary files, and is part of the version.
+            image.folders.is_read_only = false;
         }
         Self { task: Some(Task::Script(script, verb)), ..part }
     }
@@ -529,6 +531,7 @@ impl ProgramPlan {
             behaviour,
             edits_go: rules.has(Mechanism::Go),
             settles: rules.has(Mechanism::Settle),
+            is_read_only: image.is_some_and(|image| image.folders.is_read_only),
             stop_signal: image.map_or(libc::SIGTERM, |image| image.command.stop_signal),
             state_folders: image.map(|image| image.folders.of_state()).unwrap_or_default(),
             user: image.map(|image| image.user.clone()).unwrap_or_default(),

@@ -25,6 +25,7 @@ impl ImageStart {
     pub(super) fn with_service(mut self, of: Option<(&Bundle, &Service)>) -> Result<Self, String> {
         let Some((bundle, service)) = of else { return Ok(self) };
         self.folders.host_name = service.host_name.clone().or(Some(service.name.clone()));
+        self.folders.is_read_only = service.read_only;
         self.service = Some(ServiceStart {
             name: service.name.clone(),
             is_job: service.job,
