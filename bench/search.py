@@ -28,6 +28,7 @@ def fill(cluster: Cluster, entries: int, body_bytes: int) -> None:
     """Writes until the log has so many entries, and then one that has the needle."""
     body = ("ref=D{n}&taker=baltic&note=" + "tea " * body_bytes)[:body_bytes]
     load = f"--connections 256 --duration 2s --warm-up 0s --keys 1000 --body '{body}'"
+    cluster.write("PUT", "/kv/first", b"tea")
     while cluster.run(f"status {cluster.url(0)}")["last_head"]["size"] < entries:
         cluster.run(f"bench --target {cluster.url(0)} {load}")
     cluster.write("PUT", "/kv/handover", NEEDLE.encode())
