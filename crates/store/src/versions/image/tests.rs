@@ -50,7 +50,7 @@ fn a_start_follows_the_configuration() {
     let folders = json!({
         "working": "/srv", "volumes": volumes,
         "holds_further": false, "hosts": [], "host_name": null, "account": null, "mounts": [],
-        "keeps_libraries": rules.edition >= 5, "is_used": false,
+        "keeps_libraries": rules.edition >= 5, "is_used": false, "is_read_only": false,
     });
     assert_eq!(json!(start.folders), folders);
 }
