@@ -47,7 +47,8 @@ pub struct Outsider<'a> {
 impl Outsider<'_> {
     /// Returns an instance that executes the backup's log, from a signed state if that is pruned.
     pub fn instance(&self, log: &DataFolder, listener: &Listener) -> Result<FreshInstance, Error> {
-        let (settings, store) = (self.settings()?, Store::at(self.backup).versions());
+        let settings = self.settings()?;
+        let store = Store::at(self.backup).versions();
         let states = log.backup_states(self.backup, self.policies)?;
         // A member that has joined later may know only the first version's name.
         let lacks_first = store.stored_first().is_some_and(|first| !store.contains(&first));

@@ -60,7 +60,8 @@ pub(crate) fn first_version(
 
 /// Reads and hashes a saved version's inputs again. A recovery compares them with the chain's.
 fn read_inputs(saved: &Version) -> Result<VersionChange, FilesError> {
-    let (rules, inputs) = (saved.profile().clone(), &saved.inputs);
+    let rules = saved.profile().clone();
+    let inputs = &saved.inputs;
     let mut version = VersionChange {
         line: saved.line().to_owned(),
         env_file: inputs.env_file.as_deref().map(EnvFile::read).transpose()?,

@@ -270,7 +270,9 @@ impl ProgramArguments {
         let line = if self.is_given() { &asked.line } else { first.line() };
         let mut base = first.profile().clone();
         // Unlike a deployment, these options must name all volumes, or none.
-        if let Some(image) = base.image.as_mut().filter(|_| !self.image.own_volumes().is_empty()) {
+        if let Some(image) = &mut base.image
+            && !self.image.own_volumes().is_empty()
+        {
             image.volumes.clear();
         }
         let of_version = Version::new(asked.over(&base), line).differences(&first);

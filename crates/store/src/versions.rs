@@ -253,7 +253,7 @@ impl ProgramVersions {
 
     /// Returns a stored version, if all its inputs are stored too.
     pub fn complete_version(&self, version: &Digest) -> Option<Version> {
-        self.get(version).ok().filter(|_| self.is_complete(version))
+        self.is_complete(version).then(|| self.get(version).ok())?
     }
 
     /// Returns an unused path on the store's file system. The replica's next start removes it.

@@ -269,7 +269,9 @@ impl Deploy {
         }
         let keys = target.keys.as_ref().map(|(keys, _origin)| keys.as_path());
         let (mut request, mut handed) = self.request(version, keys)?;
-        if let Some(home) = target.program_home.as_ref().filter(|_| version.bundle.is_some()) {
+        if let Some(home) = &target.program_home
+            && version.bundle.is_some()
+        {
             let images = version.image.iter().chain(version.further.values());
             handed.images(home, images.map(|it| &it.archive), &mut request)?;
         }
@@ -438,7 +440,8 @@ impl Deploy {
         let default_files = implies_files.then_some(Path::new("."));
         let files = crate::setup::program_folder(self.files.as_deref(), default_files)?;
         crate::setup::check_apart(version.root.as_ref(), files.as_deref())?;
-        let (bundle, variables) = (version.bundle.as_ref(), version.env_file.as_ref());
+        let bundle = version.bundle.as_ref();
+        let variables = version.env_file.as_ref();
         if bundle.is_some_and(|bundle| bundle.has_odd_host_name()) {
             asked.edition = asked.edition.max(6);
         }

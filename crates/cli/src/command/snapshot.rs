@@ -202,7 +202,10 @@ impl Snapshot {
 }
 
 fn warn_of_outside_paths(backup: &Path, console: &Console) {
-    for path in Store::at(backup).versions().outside_paths().iter().filter(|_| !console.is_json()) {
+    if console.is_json() {
+        return;
+    }
+    for path in Store::at(backup).versions().outside_paths() {
         console.note(format_args!(
             "warning: the backup lacks {}, which the program links to",
             path.display()

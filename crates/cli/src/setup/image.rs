@@ -122,7 +122,9 @@ impl ImageArguments {
 
     /// Warns of volumes and variables that may not mean what they seem to.
     pub(crate) fn warn_of_doubts(&self, version: &VersionChange, console: &Console) {
-        for image in version.image.iter().filter(|_| self.is_given()) {
+        if let Some(image) = &version.image
+            && self.is_given()
+        {
             for doubt in image.doubts(&self.own_volumes()) {
                 console.warning("program-options", &doubt);
             }

@@ -27,7 +27,8 @@ pub(crate) fn read_env_file(path: Option<&Path>) -> Result<Option<EnvFile>, Fail
 
 /// Refuses a root or an image in which a new program could not start.
 pub(crate) fn check_root(program: &ProgramSetup) -> Result<(), Failure> {
-    let (version, rules) = (&program.version, program.rules());
+    let version = &program.version;
+    let rules = program.rules();
     let Some((own, own_rules)) = version.image.as_ref().zip(rules.image.as_ref()) else {
         return version.root.iter().try_for_each(RootArchive::check_processor).map_err(refusal);
     };

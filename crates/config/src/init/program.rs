@@ -142,7 +142,9 @@ pub(crate) fn copy_inputs(
     };
     let root = version.root.iter().map(|root| (ROOT_FILE.to_owned(), root));
     for (name, archive) in root.chain(program.further_copies().into_values()) {
-        if let Some(path) = missing(&name).filter(|_| program.copies_files) {
+        if program.copies_files
+            && let Some(path) = missing(&name)
+        {
             archive.copy_to(&path)?;
         }
     }
@@ -164,7 +166,8 @@ pub(crate) fn copy_inputs(
 pub(super) fn instance_table(plan: &ClusterPlan) -> InstanceTable {
     let table = InstanceTable::from_answer_rules(&plan.answers);
     let Some(program) = &plan.program else { return table };
-    let (version, rules) = (&program.version, program.rules());
+    let version = &program.version;
+    let rules = program.rules();
     let place = |copy: &str, original: &PathBuf| {
         if program.copies_files { copy.into() } else { original.clone() }
     };

@@ -34,7 +34,8 @@ impl ProgramPlan {
         version: &Digest,
         start: Index,
     ) -> Option<Self> {
-        let (stored, folder) = (versions.complete_version(version)?, versions.folder(version));
+        let stored = versions.complete_version(version)?;
+        let folder = versions.folder(version);
         let named = self.saving.keep_killed.as_ref();
         let survives_crashes = named.is_some_and(|named| versions.is_named_by(version, named));
         Some(Self {

@@ -25,8 +25,11 @@ pub fn create_folder(
     (version, inherits): (&Version, Option<&InheritedFiles>),
     time: Option<SystemTime>,
 ) -> Result<(), FilesError> {
-    let (rules, files) = (version.profile(), version.files.as_deref());
-    if let Some(files) = files.filter(|_| rules.contained) {
+    let rules = version.profile();
+    let files = version.files.as_deref();
+    if let Some(files) = files
+        && rules.contained
+    {
         linked::relink(files).map_err(FilesError::at(files))?;
     }
     if let Some((inherits, files)) = inherits.zip(files) {

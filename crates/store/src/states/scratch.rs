@@ -127,7 +127,7 @@ impl ScratchFiles {
     /// Returns what a start inherits. It leaves the replica's spare folder alone.
     pub fn inherited(&self, start: &StartPoint) -> Option<InheritedFiles> {
         let inherits = self.states.inherited(start)?;
-        let own_loaders = self.loaders.clone().filter(|_| start.kept == self.saved.kept);
+        let own_loaders = if start.kept == self.saved.kept { self.loaders.clone() } else { None };
         Some(InheritedFiles { spare: None, loaders: own_loaders.or(inherits.loaders), ..inherits })
     }
 

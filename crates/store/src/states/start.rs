@@ -182,7 +182,7 @@ impl KeptStates {
         let files = |version: &Digest| self.versions().folder(version).join("files");
         let once = self.versions().rules_of(&start.version)?.once;
         Some(InheritedFiles {
-            once: once.filter(|_once| !self.has_own_files(start)),
+            once: if self.has_own_files(start) { None } else { once },
             kept: kept.folder.clone(),
             shipped: kept.shipped.as_ref().map(files),
             spare: Some(layout::spare(self.path())),

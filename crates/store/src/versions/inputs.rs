@@ -60,7 +60,8 @@ pub struct PreparedInputs {
 impl ProgramVersions {
     /// Unpacks the roots that a version names, and reads what else it needs.
     pub fn prepare_inputs(&self, version: &Version) -> Result<PreparedInputs, FilesError> {
-        let (rules, line) = (version.profile(), version.line());
+        let rules = version.profile();
+        let line = version.line();
         rules.unpacked_root().into_iter().try_for_each(|root| self.roots().unpack(root))?;
         let bundle = self.bundle_of(rules)?;
         let image = ImageStart::of_program(self, rules, line, bundle.as_ref())?;
@@ -155,7 +156,8 @@ impl ProgramVersions {
 
     /// Copies what a version needs from the files that it names, as far as those exist.
     pub fn add_configured_inputs(&self, version: &Version) -> Result<(), FilesError> {
-        let (rules, files) = (version.profile(), &version.inputs);
+        let rules = version.profile();
+        let files = &version.inputs;
         let root = |id: RootId| Input::Root { id, option: id.option() };
 
         let further =

@@ -58,7 +58,8 @@ impl ProgramVersions {
 
     fn are_equal(&self, parts: Parts, stored: &Digest, other: &Digest) -> io::Result<bool> {
         let version = read_version(&self.folder(stored))?;
-        let (rules, line) = (version.profile(), version.line());
+        let rules = version.profile();
+        let line = version.line();
         let files = self.folder(stored).join("files");
         if !self.contains(other) {
             // A new member lacks old versions, but may find the rules that give their hash.
@@ -67,7 +68,8 @@ impl ProgramVersions {
             return Ok(find_missing(&[other], (&same, &known), line, &files, None)?.is_some());
         }
         let other_version = read_version(&self.folder(other))?;
-        let (other_rules, other_line) = (other_version.profile(), other_version.line());
+        let other_rules = other_version.profile();
+        let other_line = other_version.line();
         let has_image = rules.image.is_some();
         let has_same_root = rules.root == other_rules.root;
         let user_of = |rules: &Profile| rules.image.as_ref().and_then(|image| image.user.clone());

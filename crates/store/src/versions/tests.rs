@@ -169,7 +169,8 @@ pub(crate) fn store_with(built: &Built, layouts: &[Layout]) -> ProgramVersions {
 #[test]
 fn the_files_of_every_layout_are_removed_together() {
     let built = Built::new(Value::Null, &[&[(Regular, "a", "1")]]);
-    let (store, id) = (store_with(&built, &Layout::ALL), built.image().archive.id);
+    let store = store_with(&built, &Layout::ALL);
+    let id = built.image().archive.id;
     let exist =
         || Layout::ALL.map(|layout| store.roots().files(UnpackedRoot { id, layout }).exists());
     assert_eq!(exist(), [true; 3]);
@@ -209,7 +210,8 @@ fn a_stored_script_must_keep_its_hash() {
 #[test]
 fn a_version_of_a_later_release_gives_an_error_but_is_neither_missing_nor_damaged() {
     let fixture = Fixture::new(&[]);
-    let (states, versions) = (&fixture.states, fixture.states.versions());
+    let states = &fixture.states;
+    let versions = fixture.states.versions();
     let text = Profile { edition: u8::MAX, ..Profile::NEWEST }.join("run");
     let later = super::hash_version(&text, &Vec::new()).unwrap();
     let kept = crate::states::KeptStates::kept_for_test(&fixture.plan.home, 5, "data");

@@ -58,12 +58,11 @@ fn sources(version: &VersionChange, rules: &Profile) -> [Setting; 8] {
 /// Returns the options of `quorate dev` and `quorate init`, quoted for a shell. Compose files
 /// replace those for images.
 pub(super) fn options(spec: &ProgramSetup, rules: &CallRules) -> String {
-    let (version, profile) = (&spec.version, spec.rules());
+    let version = &spec.version;
+    let profile = spec.rules();
     let has_options = version.bundle.is_none();
-    let values = sources(version, &profile)
-        .into_iter()
-        .filter(|_option| has_options)
-        .chain(single_values(spec));
+    let sources = has_options.then(|| sources(version, &profile));
+    let values = sources.into_iter().flatten().chain(single_values(spec));
     let volumes = added_volumes(version, &profile).into_iter().map(|path| ("--volume", Some(path)));
     let further = profile.with.iter().filter_map(|it| Some((it, version.further.get(&it.name)?)));
     let images = volumes.chain(further.flat_map(further_options));

@@ -18,7 +18,8 @@ pub(super) fn write(
 
 fn keys_of(settings: &Settings) -> Findings {
     let Some(spec) = settings.spec() else { return Findings::new() };
-    let (mut keys, profile) = (Findings::new(), spec.rules());
+    let mut keys = Findings::new();
+    let profile = spec.rules();
     let mut add = |service: Option<&String>, key: &str, finding| {
         keys.insert((service.cloned(), key.trim_start_matches("--").to_owned()), finding);
     };

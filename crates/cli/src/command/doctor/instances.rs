@@ -305,7 +305,7 @@ impl Launcher {
         // These files are not stored, so the working copy links to their large folders.
         let asked = &spec.version;
         let is_flat = asked.root.is_some() && asked.image.is_none();
-        let open = Vec::from_iter(asked.files.clone().filter(|_| is_flat));
+        let open = if is_flat { Vec::from_iter(asked.files.clone()) } else { Vec::new() };
         let images = asked.further.iter().map(|(name, it)| (name.clone(), it.archive.path.clone()));
         let scripts = asked.scripts.values().filter(|script| !script.is_built_in());
         let mut version = Version::new(spec.rules(), &asked.line);
