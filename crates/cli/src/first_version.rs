@@ -25,7 +25,7 @@ impl Comparison {
         match self {
             Self::Equal => {}
             Self::Different(reason) if !is_allowed => {
-                let advice = "Pass the program's options as at the cluster's creation. \
+                let advice = "Pass the packed file or the options with which the cluster was created. \
                               --other-first-version overrides this, and may change stored data";
                 return Err(Failure::usage(CODE, format!("{reason}. {advice}")));
             }

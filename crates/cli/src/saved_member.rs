@@ -43,7 +43,7 @@ pub(crate) fn first_version(
     if let Some((_, path)) = parts.iter().find(|(_, path)| !is_in_folder(saved, path)) {
         let warning = format!(
             "{} is missing, or lies outside the folder of --config; put it there, or pass the \
-             options of the program's first version",
+             program's first version, with --first-version or its options",
             path.display()
         );
         console.warning(crate::first_version::CODE, &warning);

@@ -380,7 +380,7 @@ fn first_of_backup(store: &ProgramVersions, console: &Console) -> Result<Digest,
         let message = "the replay needs the program's first version, which neither the saved \
                        folder nor the backup has";
         return Err(Failure::usage(first_version::CODE, message)
-            .hint("use another member's backup, or pass the options of that version"));
+            .hint("use another member's backup, or pass --first-version or its options"));
     };
     let warning = format!(
         "only the backup says that the first version is {first}; ask an operator who knows it"

@@ -103,6 +103,12 @@ impl LateMemberArguments {
         if self.program.is_given() {
             options.extend(self.program.compare(&file.instance)?);
         }
+        if self.first_version.is_some() && !is_new && options.contains(&("Compose file", true)) {
+            let message = "this folder has joined with another first version";
+            return Err(Failure::usage(crate::first_version::CODE, message).hint(
+        "stop its replica, move quorate.toml, services.bundle and data away, and join again",
+    ));
+        }
         let reason = if is_new {
             "the cluster fixes another value"
         } else {

@@ -4,7 +4,9 @@ use super::{ClusterPlan, InitError, PROGRAM_CALL_TIMEOUT_MS, make_folder, unwrit
 use crate::config::{InstanceTable, ShareVersions};
 use quorate_image::{RootArchive, VersionChange};
 use quorate_store::versions::linked::copy_portably;
-use quorate_version::{DumpRules, DumpScript, FilesError, Mechanism, Profile, Readiness};
+use quorate_version::{
+    Bundle, DumpRules, DumpScript, EnvFile, FilesError, Mechanism, Profile, Readiness,
+};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -148,6 +150,7 @@ pub(crate) fn copy_inputs(
             archive.copy_to(&path)?;
         }
     }
+    check_same_settings(version, folder)?;
     // The others are always copied, because they may have come through a pipe.
     if let Some((file, path)) = version.env_file.as_ref().zip(missing(ENV_FILE)) {
         file.write(&path).map_err(unwritable(&path))?;
@@ -161,6 +164,22 @@ pub(crate) fn copy_inputs(
         }
     }
     Ok(())
+}
+
+/// Refuses what an attempt with other variables has left. It would stay, and be taken for these.
+fn check_same_settings(version: &VersionChange, folder: &Path) -> Result<(), FilesError> {
+    let check = |name: &str, is_same: &dyn Fn(&Path) -> bool| {
+        let path = folder.join(name);
+        if !path.exists() || is_same(&path) {
+            return Ok(());
+        }
+        Err(FilesError::Options(format!("{} is of another version; remove it", path.display())))
+    };
+    if let Some(file) = &version.env_file {
+        check(ENV_FILE, &|path| EnvFile::read(path).is_ok_and(|old| old.hash() == file.hash()))?;
+    }
+    let Some(bundle) = &version.bundle else { return Ok(()) };
+    check(BUNDLE_FILE, &|path| Bundle::read(path).is_ok_and(|old| old == *bundle))
 }
 
 pub(super) fn instance_table(plan: &ClusterPlan) -> InstanceTable {

@@ -311,8 +311,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The newest epoch does not list the keys in this folder. Send its member.toml to an \
          operator, who runs `quorate propose`, and join once a quorum has accepted.";
     "join-settings":
-        "The options of `quorate join` do not fit the cluster. For a program, pass the files and \
-         the command line of its first version. All shared settings come from the policy chain.";
+        "The options of `quorate join` do not fit the cluster. For a program, pass the packed \
+         file of its first version with --first-version, or else its files and its command line. \
+         All shared settings come from the policy chain.";
     "backup-lacks-state":
         "The log is pruned, so a recovery needs a snapshot and a program's state that the log \
          continues. f+1 members must have signed that state. Take a new backup at a survivor. \
@@ -334,9 +335,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          them, so run `quorate deploy --again` before clients return.";
     "first-version-differs":
         "Old requests must be replayed by the program that first executed them, or they may store \
-         other data with the same responses. Use the command line and the files with which the \
-         cluster was created, and change them only with `quorate deploy`. Each member has them in \
-         `copy.run` and in its folder `program`. --other-first-version overrides the refusal.";
+         other data with the same responses. Pass the packed file with which the cluster was \
+         created, with --first-version. Without one, use the command line and the files that each \
+         member has in `copy.run` and in its folder `program`. --other-first-version overrides the \
+         refusal.";
     "version-unhashed":
         "A version's hash does not cover virtual environments, linked folders, or what a package \
          manager has built for one machine. The backup's supplier could have changed those. They \

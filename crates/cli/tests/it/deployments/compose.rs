@@ -246,6 +246,9 @@ fn a_read_only_service_writes_only_to_its_mounts_and_can_still_be_dumped() {
         do sh -c \"$line\" 2>/dev/null && printf y || printf n; done; pwd";
     assert_eq!(fixture.shell(attempts), "nnnnnnyyyyy/new/folder\n");
 
+    fixture.user.write("rules.yaml", "x-quorate: {replace-text: [['^a', b]]}");
+    fixture.deploy_files("compose.yaml rules.yaml --replace-nothing").fails(2, "compose");
+
     fixture.user.write("compose.yaml", compose(false));
     let deployed = fixture.deploy_files("compose.yaml").exits(0);
     assert!(deployed.stdout.contains("web: read_only"), "{deployed:?}");

@@ -23,6 +23,8 @@ fn a_member_joins_and_a_cluster_recovers_from_the_packed_first_version_long() {
     let Some(user) = crate::deployments::compose::user_with_image() else { return };
     user.write("compose.yaml", COMPOSE);
     user.line("pack compose.yaml first.version").exits(0);
+    user.write("guessed.yaml", COMPOSE.replace("KEY: one", "KEY: two"));
+    user.line("pack guessed.yaml guessed.version").exits(0);
     user.shell(
         r#"sed -i 's/"os"/"comment": "", "os"/' saved/config.json; tar -C saved -cf box.tar ."#,
     );
@@ -49,7 +51,16 @@ fn a_member_joins_and_a_cluster_recovers_from_the_packed_first_version_long() {
         let refusal = members.run_with(&join, options).fails(2, "join-settings");
         assert!(refusal.stderr.contains(cause), "{refusal:?}");
     }
-    let joined = members.run_with(&join, &["--first-version", "first.version"]).exits(0);
+    // The chain hides the variables, so only the printed hash shows this mistake.
+    members.run_with(&join, &["--first-version", "guessed.version"]).exits(0);
+    let correct = || members.run_with(&join, &["--first-version", "first.version"]);
+    correct().fails(2, "first-version-differs");
+    user.shell("rm cluster/r8/quorate.toml");
+    let refusal = correct();
+    assert!(refusal.stderr.contains("services.bundle is of another version"), "{refusal:?}");
+    user.shell("rm cluster/r8/services.bundle");
+    let joined = correct().exits(0);
+    correct().exits(0);
     assert!(!joined.stderr.contains("option-ignored"), "{joined:?}");
     members.launch(8);
     members.wait_for_epoch(1);
