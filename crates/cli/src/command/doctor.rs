@@ -24,6 +24,7 @@
 //! | [`command_line`] | writes the settings that worked as a command |
 //! | [`findings`] | writes them as keys, beside a Compose file |
 //! | [`report`] | groups the differences into findings |
+//! | [`run`] | runs one command in an image's sandbox |
 
 mod cause;
 mod checkpoint;
@@ -40,6 +41,7 @@ mod progress;
 mod record;
 mod replay;
 mod report;
+mod run;
 mod search;
 mod settings;
 mod stages;
@@ -78,6 +80,9 @@ const PAUSE_SECONDS: u64 = 70;
 pub(crate) enum Doctor {
     /// Send the same requests to two instances of a service, and report how the responses differ
     Determinism(Determinism),
+    /// Run one command in an image's sandbox, and pass on its output and its exit status
+    #[command(hide = true)]
+    Run(run::Run),
 }
 
 #[derive(clap::Args)]
@@ -135,8 +140,10 @@ pub(crate) struct Determinism {
 
 impl Doctor {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let Self::Determinism(determinism) = self;
-        determinism.run(console)
+        match self {
+            Self::Determinism(determinism) => determinism.run(console),
+            Self::Run(command) => command.run(console),
+        }
     }
 }
 

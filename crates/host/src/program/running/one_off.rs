@@ -3,7 +3,7 @@
 //! It has the variables, user, volumes and network of its image, but a sandbox of its own. Its exit
 //! status changes nothing, because every instance gets the same.
 
-use super::{jobs, part::PreparedPart, wiring::Wiring};
+use super::{Program, jobs, part::PreparedPart, timeline::Pace, wiring::Wiring};
 use crate::program::ProgramError;
 use quorate_sandbox::{NOT_CONFINED, Stopped};
 use quorate_system::files::ignore_not_found;
@@ -12,6 +12,7 @@ use std::{
     fs::{self, File},
     io::{self, Write as _},
     path::Path,
+    time::Duration,
 };
 
 /// A guard's last line begins like this, unless its program has exited with 0.
@@ -58,10 +59,38 @@ pub(super) async fn run(
     prepared: PreparedPart,
     wiring: &Wiring,
 ) -> Result<(), ProgramError> {
+    run_at_pace(once.number, prepared, wiring, Pace::Real).await
+}
+
+impl Program {
+    /// Runs only a command, in the place of the program's own image. It skips waits, as a replay
+    /// does.
+    pub async fn run_alone(&mut self, words: Vec<String>) -> Result<OneOffResult, ProgramError> {
+        let parts = self.prepare(false).await?;
+        let own = parts.iter().find(|part| !part.is_further());
+        let part = own.ok_or_else(|| self.plan.start_error(&"it has no part"))?.with_one_off(words);
+        let mut wiring = Wiring::start(&self.plan, &parts).await?;
+        let mut prepared = self.in_background(|_plan| part.prepare()).await?;
+        prepared.timeline = self.plan.timeline(&wiring, self.health()).await;
+        let _file_times = self.plan.watch_times(self.plan.start_time());
+        let ended = run_at_pace(0, prepared, &wiring, Pace::Skipping(Duration::MAX)).await;
+        wiring.stop().await;
+        ended?;
+        let result = OneOffResult::read(&self.plan.home, 0);
+        result.ok_or_else(|| self.plan.start_error(&"its command has printed too much"))
+    }
+}
+
+async fn run_at_pace(
+    number: u64,
+    prepared: PreparedPart,
+    wiring: &Wiring,
+    pace: Pace,
+) -> Result<(), ProgramError> {
     let log = prepared.part.log();
-    begin_log(&log, once.number).map_err(FilesError::at(&log))?;
+    begin_log(&log, number).map_err(FilesError::at(&log))?;
     let limit = prepared.part.plan.script_timeout();
-    let (is_in_time, job) = jobs::run_to_end(prepared, wiring, limit).await?;
+    let (is_in_time, job) = jobs::run_to_end(prepared, wiring, limit, pace).await?;
     let (stopped, _last_lines) = job.outcome();
     let output = job.output.final_lines();
     let is_killed = output.ends_with("(SIGKILL))") || output.contains(NOT_CONFINED);

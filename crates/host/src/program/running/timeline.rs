@@ -165,11 +165,21 @@ pub(super) async fn with_timers<T>(
     is_awaited: impl FnMut() -> bool,
     work: impl Future<Output = T>,
 ) -> T {
+    at_pace(Pace::Real, timeline, is_awaited, work).await
+}
+
+/// Like [`with_timers`], at any pace.
+pub(super) async fn at_pace<T>(
+    pace: Pace,
+    timeline: Option<Timeline>,
+    is_awaited: impl FnMut() -> bool,
+    work: impl Future<Output = T>,
+) -> T {
     let Some(timeline) = timeline else { return work.await };
     tokio::select! {
         biased;
         result = work => result,
-        never = timeline.run(Pace::Real, is_awaited) => match never {},
+        never = timeline.run(pace, is_awaited) => match never {},
     }
 }
 
