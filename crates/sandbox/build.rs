@@ -16,7 +16,7 @@ const FLAGS: [&str; 7] = [
 const VDSO: [&str; 3] = ["-shared", "-Wl,-T,vdso/vdso.ld,-soname,linux-vdso.so.1", "vdso/vdso.c"];
 
 /// A cancelled thread unwinds through the library, so it needs those tables.
-const LIBRARY: [&str; 11] = [
+const LIBRARY: [&str; 12] = [
     "-shared",
     "-ffreestanding",
     "-fvisibility=hidden",
@@ -27,6 +27,7 @@ const LIBRARY: [&str; 11] = [
     "answers/files.c",
     "answers/opens.c",
     "answers/ports.c",
+    "answers/rows.c",
     "answers/start.c",
 ];
 

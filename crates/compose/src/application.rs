@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_image::{Image, VersionChange};
 use quorate_version::{
-    Bundle, BundleContents, DumpScript, FurtherImage, ImageRules, ProfileChange,
+    Bundle, BundleContents, DumpScript, FurtherImage, ImageRules, ProfileChange, Service,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -111,6 +111,10 @@ impl Application {
         for (name, service) in &mut draft.services {
             check_folders_and_zone(service, &images[name], report);
             add_declared_volumes(service, &images[name], report);
+            let Service { user, protection, .. } = &service.settings;
+            if !protection.no_new_privileges && images[name].lets_user_rise(user.as_deref()) {
+                report.note(CAN_RISE, name);
+            }
             let listed =
                 BTreeSet::from_iter(service.published.iter().chain(&service.exposed).copied());
             match service.named_ports.clone() {
@@ -202,6 +206,9 @@ fn find_workers(draft: &Draft, images: &BTreeMap<String, Image>) -> BTreeSet<Str
 }
 
 /// Checks the mounts and the variable whose meaning depends on the image.
+const CAN_RISE: &str = "unless they need sudo or its like, give these services `security_opt: \
+    [no-new-privileges]`, so that the kernel protects their images' files";
+
 fn check_folders_and_zone(service: &DraftService, image: &Image, report: &Report) {
     let declared = image.all_declared();
     for (target, problem) in &service.doubtful_folders {

@@ -63,7 +63,7 @@ impl Draft {
         let mut services = BTreeMap::new();
         let mut asked = Vec::new();
         for (name, item) in &active {
-            services.insert(name.clone(), DraftService::read(name, item, folder, variables));
+            services.insert(name.clone(), DraftService::read(name, [top, item], folder, variables));
             asked.push(AskedMounts::read(name, [top, item], folder, variables));
         }
         for (name, item) in &active {
@@ -160,7 +160,7 @@ fn check_aliases(services: &BTreeMap<String, DraftService>, report: &Report) {
         for alias in &service.settings.aliases {
             if let Some(other) = owners.insert(alias, name).filter(|other| *other != name) {
                 report.add(service.problem(format!(
-                    "{other:?} has the name {alias:?} too, but all services share one network; \
+                    "{other:?} has the name {alias:?} too, but a name leads to one service; \
                      change an alias, a link or `container_name`"
                 )));
             }

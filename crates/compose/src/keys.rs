@@ -10,13 +10,14 @@ pub(crate) const OWN: &str = "x-quorate";
 
 pub(crate) const HONOURED: &str = "image pull_policy command entrypoint environment env_file user \
     working_dir stop_signal ports expose depends_on links hostname container_name networks volumes \
-    tmpfs configs secrets profiles restart extends read_only";
+    tmpfs configs secrets profiles restart extends read_only cap_drop cap_add group_add \
+    security_opt pids_limit mem_limit shm_size";
 
 pub(crate) const IGNORED: &str = "logging label* annotations attach develop tty stdin_open \
-    init stop_grace_period cap_drop group_add dns*";
+    init stop_grace_period dns*";
 
-pub(crate) const NOTED: &str = "healthcheck build security_opt extra_hosts cap_add sysctls cpu* \
-    mem* oom_* blkio_config pids_limit shm_size ulimits storage_opt deploy";
+pub(crate) const NOTED: &str = "healthcheck build extra_hosts sysctls cpu* mem_reservation \
+    mem_swappiness memswap_limit oom_* blkio_config ulimits storage_opt deploy";
 
 /// The keys that are refused, unless they have one of these values.
 pub(crate) const CONDITIONAL: [(&str, &str); 9] = [
@@ -97,7 +98,11 @@ pub(crate) fn check_service(name: &str, service: &Item<'_>) {
     service.check_keys(&[HONOURED, IGNORED, NOTED, &conditional, OWN].join(" "));
     for (key, child) in service.entries().into_iter().filter(|(_key, child)| !child.is_empty()) {
         match key {
-            "deploy" if child.entries().iter().all(|(key, _)| *key == "restart_policy") => {}
+            "deploy"
+                if is_honoured(
+                    &child,
+                    &["restart_policy", "resources", "limits", "memory", "pids"],
+                ) => {}
             "healthcheck" => service
                 .report
                 .note("no healthcheck runs, and a service is healthy once it has started", name),
@@ -113,6 +118,13 @@ pub(crate) fn check_service(name: &str, service: &Item<'_>) {
             reserved.check_keys("cpus memory");
         }
     }
+}
+
+/// Whether `deploy`, or a mapping in it, has only these keys.
+fn is_honoured(item: &Item<'_>, keys: &[&str]) -> bool {
+    item.entries().iter().all(|(key, child)| {
+        keys.contains(key) && (!["resources", "limits"].contains(key) || is_honoured(child, keys))
+    })
 }
 
 fn check_conditional(service: &Item<'_>, key: &str) {

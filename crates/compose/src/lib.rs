@@ -11,6 +11,7 @@
 //! | `draft` | chooses the active services, and the one that gets the requests |
 //! | `service`, `mounts`, `sources` | translate one service, its mounts, and the files in those |
 //! | `environment`, `command` | give a service its variables; split its command |
+//! | `protection` | reads the keys that protect it |
 //! | `users` | reads the organisations that sign for their people |
 //! | `keys`, `item` | say which keys are known, and collect problems and notes |
 //! | `images`, `registry`, `reference` | find an image by its name, and keep a copy |
@@ -40,6 +41,7 @@ mod merge;
 mod mounts;
 mod packed;
 mod project;
+mod protection;
 mod reference;
 mod registry;
 mod service;

@@ -4,11 +4,12 @@ use crate::{
     budget::Size,
     item::Item,
     keys::{OWN, is_listed},
+    protection,
     service::DraftService,
     sources::{Content, MountedFiles, ProjectFolder, shown},
     variables::Variables,
 };
-use quorate_version::{FileTree, ImageRules, Mount, ProfileChange};
+use quorate_version::{FileTree, ImageRules, Mount, ProfileChange, protection::MountSettings};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -38,6 +39,7 @@ enum Asked {
 /// One service's mounts, by their targets.
 pub(crate) struct AskedMounts<'a> {
     all: BTreeMap<String, (Item<'a>, Asked)>,
+    settings: BTreeMap<String, MountSettings>,
     /// The paths of `x-quorate.volume`.
     own_volumes: BTreeSet<String>,
     /// Whether it has `volume: none`.
@@ -51,8 +53,12 @@ impl<'a> AskedMounts<'a> {
         folder: &ProjectFolder,
         variables: &mut Variables,
     ) -> Self {
-        let mut mounts =
-            Self { all: BTreeMap::new(), own_volumes: BTreeSet::new(), needs_no_volume: false };
+        let mut mounts = Self {
+            all: BTreeMap::new(),
+            settings: BTreeMap::new(),
+            own_volumes: BTreeSet::new(),
+            needs_no_volume: false,
+        };
         let items_of = |kind| {
             let mut items = service.items_of(kind);
             if let Some(surplus) = items.get(MOUNTS_MAX) {
@@ -65,12 +71,17 @@ impl<'a> AskedMounts<'a> {
             if let Some(target) = item.required("target").and_then(|path| plain(&item, path))
                 && let Some(asked) = read_mount(name, &target, [top, &item], folder)
             {
+                if let (Asked::Ready(Mount::Temporary), Some(options)) = (&asked, item.get("tmpfs"))
+                {
+                    mounts.settings.insert(target.clone(), protection::of_mount(&options));
+                }
                 mounts.add(item, target, asked);
             }
         }
         for item in items_of("tmpfs") {
             let path = item.text().and_then(|text| text.split(':').next());
             if let Some(target) = path.and_then(|path| plain(&item, path)) {
+                mounts.settings.insert(target.clone(), protection::of_tmpfs(&item));
                 mounts.add(item, target, Asked::Ready(Mount::Temporary));
             }
         }
@@ -83,6 +94,7 @@ impl<'a> AskedMounts<'a> {
                     && let Some(asked) = read_declared_file(&declared, folder, variables)
                     && let Some(target) = plain(&item, &path.to_string_lossy())
                 {
+                    mounts.settings.insert(target.clone(), protection::of_mount(&item));
                     mounts.add(item, target, asked);
                 }
             }
@@ -258,6 +270,12 @@ impl<'a> Resolver<'a> {
             };
             service.settings.mounts.extend(item.accept(mount).map(|mount| (target, mount)));
         }
+        let mut settings = asked.settings;
+        settings.retain(|target, own| {
+            *own != MountSettings::default()
+                && service.settings.mounts.get(target).is_some_and(|it| it.volume().is_none())
+        });
+        service.settings.protection.mounts = settings;
         for path in &asked.own_volumes {
             service.settings.add_volume(path);
         }

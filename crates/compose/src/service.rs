@@ -5,6 +5,7 @@ use crate::{
     images::{ImageSource, PullPolicy},
     item::Item,
     keys::{self, OWN},
+    protection,
     reference::Reference,
     sources::ProjectFolder,
     tree::{Place, Problem},
@@ -40,7 +41,7 @@ pub(crate) struct DraftService {
 impl DraftService {
     pub(crate) fn read(
         name: &str,
-        item: &Item<'_>,
+        [top, item]: [&Item<'_>; 2],
         folder: &ProjectFolder,
         variables: &mut Variables,
     ) -> Self {
@@ -63,6 +64,7 @@ impl DraftService {
             mounts: BTreeMap::new(),
             restart: read_restart(item),
             read_only: item.flag_of("read_only").unwrap_or_default(),
+            protection: protection::read([top, item]),
         };
         let own_key = |key| own.as_ref()?.get(key);
         Self {
@@ -138,12 +140,9 @@ pub(crate) fn host_name(item: &Item<'_>, name: &str) -> Option<String> {
 
 fn read_aliases(service: &Item<'_>) -> BTreeSet<String> {
     let mut names = Vec::from_iter(service.get("container_name"));
-    for (network, item) in service.entries_of("networks") {
+    for (_network, item) in service.entries_of("networks") {
         item.check_keys("aliases priority gw_priority");
         names.extend(item.items_of("aliases"));
-        if network != "default" {
-            item.report.note("all services share one network, instead of these", network);
-        }
     }
     names.iter().filter_map(|name| host_name(name, name.text()?)).collect()
 }

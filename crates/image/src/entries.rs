@@ -1,5 +1,6 @@
 //! Reads the headers of a tar archive that nobody trusts.
 
+use quorate_inodes::FileCapabilities;
 use quorate_system::lookup::{PATH_BYTES_MAX, check_path_length};
 use quorate_version::rules::user::Owner;
 use std::{
@@ -41,6 +42,7 @@ pub(crate) struct Entry {
     pub(crate) mode: u32,
     pub(crate) time: i64,
     pub(crate) owner: Owner,
+    pub(crate) capabilities: FileCapabilities,
 }
 
 /// All entries of an archive, in their order.
@@ -107,13 +109,14 @@ impl Entries {
         let bytes_left = Cell::new(HEADER_BYTES_MAX);
         let mut parser = tar::Archive::new(Headers { archive, bytes_left: &bytes_left });
         for entry in parser.entries_with_seek().map_err(unquoted)? {
-            let entry = entry.map_err(unquoted)?;
+            let mut entry = entry.map_err(unquoted)?;
             bytes_left.set(HEADER_BYTES_MAX);
             entries.end = entry.raw_file_position().saturating_add(entry.size());
             if entries.end > bytes_max {
                 return refuse(format!("it expands to more than {} GiB", BYTES_MAX >> 30));
             }
-            entries.all.push(describe(&entry)?);
+            let capabilities = capabilities_of(&mut entry).unwrap_or_default();
+            entries.all.push(describe(&entry, capabilities)?);
             // Devices and replaced files do not count in a tree.
             check_count(entries.all.len() / 2)?;
         }
@@ -127,7 +130,18 @@ impl Entries {
     }
 }
 
-fn describe(entry: &tar::Entry<'_, impl Read>) -> io::Result<Entry> {
+fn capabilities_of(entry: &mut tar::Entry<'_, impl Read>) -> Option<FileCapabilities> {
+    const KEY: &[u8] = b"SCHILY.xattr.security.capability";
+    // The parser would read the bytes of a header for the whole archive.
+    entry.header().entry_type().is_file().then_some(())?;
+    let mut records = entry.pax_extensions().ok()??.flatten();
+    FileCapabilities::parse(records.find(|record| record.key_bytes() == KEY)?.value_bytes())
+}
+
+fn describe(
+    entry: &tar::Entry<'_, impl Read>,
+    capabilities: FileCapabilities,
+) -> io::Result<Entry> {
     let path = relative(&entry.path()?)?;
     let header = entry.header();
     if header.entry_type().is_gnu_sparse() || path.to_string_lossy().contains("GNUSparseFile.") {
@@ -148,8 +162,17 @@ fn describe(entry: &tar::Entry<'_, impl Read>) -> io::Result<Entry> {
         EntryType::Symlink => return refuse(format!("its link {path:?} has no valid target")),
         EntryType::Link => Content::HardLink(relative(&target)?),
         EntryType::Fifo if header.mtime().is_ok() && header.mode().is_ok() => Content::Pipe,
-        _ => return Ok(Entry { path, content: Content::Special, mode: 0, time: 0, owner }),
+        _ => {
+            return Ok(Entry {
+                path,
+                content: Content::Special,
+                mode: 0,
+                time: 0,
+                owner,
+                capabilities,
+            });
+        }
     };
     let time = i64::try_from(header.mtime().map_err(unquoted)?).unwrap_or(0);
-    Ok(Entry { path, content, mode: header.mode().map_err(unquoted)?, time, owner })
+    Ok(Entry { path, content, mode: header.mode().map_err(unquoted)?, time, owner, capabilities })
 }

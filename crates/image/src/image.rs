@@ -51,6 +51,9 @@ const FILES_FOLDER: &str = "files";
 /// The file with an image's owners, in the folder into which it is unpacked.
 pub const OWNERS_FILE: &str = "owners";
 
+/// The file beside that with all of their attributes, for edition 6.
+pub const LIST_FILE: &str = "list";
+
 /// One image in a file or a folder. Its layers are not checked yet.
 pub(crate) struct ImageFile {
     source: Source,
@@ -167,7 +170,8 @@ impl ImageFile {
         })
     }
 
-    fn write(&self, to: &Path, layout: Layout) -> io::Result<()> {
+    /// Returns the entries of the stored form, and the file with their bytes.
+    pub(crate) fn tree(&self, layout: Layout) -> io::Result<(Tree, &File)> {
         let Source::Archive { file, .. } = &self.source else { return Err(damaged()) };
         let mut tree = if layout == Layout::Old { Tree::default() } else { Tree::with_pipes() };
         for number in 0..self.manifest.layers.len() {
@@ -176,12 +180,17 @@ impl ImageFile {
             let length = layer.length;
             layers::apply(&mut tree, Entries::read(layer, length)?.all, start)?;
         }
-        layers::complete(&mut tree, file, layout)?;
+        layers::complete(&mut tree, file, layout).and(Ok((tree, file)))
+    }
+
+    fn write(&self, to: &Path, layout: Layout) -> io::Result<()> {
+        let (tree, file) = self.tree(layout)?;
         if layout == Layout::Old {
             return tree.write(file, to);
         }
         fs::create_dir(to)?;
         tree.owners().write(&to.join(OWNERS_FILE))?;
+        tree.list().write(&to.join(LIST_FILE))?;
         tree.write(file, &to.join(FILES_FOLDER))
     }
 }

@@ -58,9 +58,9 @@ pub(crate) fn apply(tree: &mut Tree, entries: Vec<Entry>, start: u64) -> io::Res
         .into_iter()
         .partition(|entry| entry.path.iter().any(|name| hidden_name(name).is_some()));
     hide(tree, &whiteouts, &entries)?;
-    for Entry { path, content, mode, time, owner } in entries {
-        let path = place(tree, &path)?;
-        let content = match content {
+    for entry in entries {
+        let path = place(tree, &entry.path)?;
+        let content = match entry.content {
             Content::File { offset, length } => Content::File { offset: start + offset, length },
             Content::HardLink(target) => Content::HardLink(place(tree, &target)?),
             other => other,
@@ -70,7 +70,7 @@ pub(crate) fn apply(tree: &mut Tree, entries: Vec<Entry>, start: u64) -> io::Res
         if was_folder != matches!(content, Content::Folder) || is_special {
             tree.remove(&path);
         }
-        tree.add(Entry { path, content, mode, time, owner })?;
+        tree.add(Entry { path, content, ..entry })?;
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ pub(crate) fn complete(tree: &mut Tree, archive: &File, layout: Layout) -> io::R
     }
     let temporary = tree.resolve(Path::new("tmp"))?;
     if matches!(tree.find(&temporary), Found::Nothing) {
-        tree.add_folder(temporary)?;
+        tree.add_temporary_folder(temporary)?;
     }
     for (path, usual) in USER_FILES {
         let text = match tree.open(archive, Path::new(path))? {

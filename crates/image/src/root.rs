@@ -152,6 +152,14 @@ impl RootArchive {
         unpack().map_err(refusal_of(*id, path))
     }
 
+    /// Writes the list of a stored image's files, which an earlier release has unpacked.
+    pub fn list(&self, layout: Layout, to: &Path) -> Result<(), FilesError> {
+        let list = || {
+            ImageFile::open_stored(&self.path, &self.id.hash())?.tree(layout)?.0.list().write(to)
+        };
+        list().map_err(refusal_of(self.id, &self.path))
+    }
+
     /// Copies it to a new file.
     pub fn copy_to(&self, to: &Path) -> Result<(), FilesError> {
         if self.path.is_dir() {
@@ -185,6 +193,13 @@ impl Image {
 
     pub(crate) fn has_files_in(&self, folder: &Path) -> bool {
         self.tree.resolve(folder).is_ok_and(|folder| self.tree.below(&folder).next().is_some())
+    }
+
+    /// Whether it starts as another user than root, unless `user` replaces that, and has a file
+    /// through which that user might become root.
+    pub fn lets_user_rise(&self, user: Option<&str>) -> bool {
+        let name = user.unwrap_or(&self.config.process.user).split(':').next().unwrap_or_default();
+        !["", "0", "root"].contains(&name) && self.tree.raises_rights()
     }
 
     pub(crate) fn files(&self) -> &impl Lookup {

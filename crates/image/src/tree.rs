@@ -7,11 +7,13 @@ use super::{
     entries::{Content, Entries, Entry, check_count, damaged, refuse},
     stream::Section,
 };
+use quorate_inodes::{FileCapabilities, ImageFiles, ListedFile, Nanos, Rights, number_of};
 use quorate_system::{
     entries::{make_pipe, set_exact_time},
     lookup::{Found, Lookup},
 };
 use quorate_version::{owners::ImageOwners, rules::user::Owner};
+use rustix::fs::FileType;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File, Permissions},
@@ -46,10 +48,16 @@ struct Node {
     mode: u32,
     time: i64,
     owner: Owner,
+    capabilities: FileCapabilities,
 }
 
-const FOLDER: Node =
-    Node { kind: Kind::Folder, mode: 0o755, time: 0, owner: Owner { user: 0, group: 0 } };
+const FOLDER: Node = Node {
+    kind: Kind::Folder,
+    mode: 0o755,
+    time: 0,
+    owner: Owner { user: 0, group: 0 },
+    capabilities: FileCapabilities { permitted: 0, inheritable: 0, is_effective: false },
+};
 
 /// Entries by their relative paths. A folder comes directly before its entries.
 #[derive(Debug)]
@@ -101,7 +109,7 @@ impl Tree {
     /// Adds an entry with its folders. A later file replaces an earlier one.
     pub(crate) fn add(
         &mut self,
-        Entry { path, content, mode, time, owner }: Entry,
+        Entry { path, content, mode, time, owner, capabilities }: Entry,
     ) -> io::Result<()> {
         let kind = match content {
             Content::Folder => Kind::Folder,
@@ -115,7 +123,7 @@ impl Tree {
             Content::Pipe if self.has_pipes => Kind::Pipe,
             Content::Pipe | Content::Special => return self.leave_out(path),
         };
-        self.insert(path, Node { kind, mode, time, owner })
+        self.insert(path, Node { kind, mode, time, owner, capabilities })
     }
 
     fn leave_out(&mut self, path: PathBuf) -> io::Result<()> {
@@ -145,6 +153,11 @@ impl Tree {
 
     pub(crate) fn add_folder(&mut self, path: PathBuf) -> io::Result<()> {
         self.insert(path, FOLDER)
+    }
+
+    /// Adds a folder in which every user may have files.
+    pub(crate) fn add_temporary_folder(&mut self, path: PathBuf) -> io::Result<()> {
+        self.insert(path, Node { mode: 0o1777, ..FOLDER })
     }
 
     fn insert(&mut self, path: PathBuf, node: Node) -> io::Result<()> {
@@ -205,6 +218,36 @@ impl Tree {
         owners
     }
 
+    /// Whether a file gives other ids or capabilities to the process that executes it.
+    pub(crate) fn raises_rights(&self) -> bool {
+        self.list().all().any(|(_path, file)| file.rights.raises_rights())
+    }
+
+    /// Returns all that a container sees of its entries. Hard links follow their first name.
+    pub(crate) fn list(&self) -> ImageFiles {
+        let mut linked = BTreeMap::new();
+        let mut all = Vec::new();
+        for (path, node) in &self.nodes {
+            let (kind, mode) = match node.kind {
+                Kind::Folder => (FileType::Directory, node.mode),
+                Kind::File { .. } | Kind::Generated(_) => (FileType::RegularFile, node.mode),
+                Kind::Link(_) => (FileType::Symlink, 0o777),
+                Kind::Pipe => (FileType::Fifo, node.mode),
+            };
+            let mode = kind.as_raw_mode() | mode & 0o7777;
+            let mut file = ListedFile {
+                rights: Rights { owner: Some(node.owner), mode, capabilities: node.capabilities },
+                number: number_of(Path::new("/").join(path).as_os_str().as_encoded_bytes()),
+                time: Nanos::of(node.time, 0),
+            };
+            if let Kind::File { offset, .. } = node.kind {
+                file = *linked.entry(offset).or_insert(file);
+            }
+            all.push((path.as_path(), file));
+        }
+        ImageFiles::of(all)
+    }
+
     /// Creates the folder `to`. Entries keep their times, which Python's compiled files depend on.
     pub(crate) fn write(&self, mut archive: &File, to: &Path) -> io::Result<()> {
         let mut written = BTreeMap::new();
@@ -255,6 +298,7 @@ mod tests {
             mode: 0,
             time: 0,
             owner: Owner::default(),
+            capabilities: FileCapabilities::default(),
         };
         let results = [1, 100].map(|count| {
             let mut tree = Tree { effort: AtomicUsize::new(EFFORT_MAX - 1_000), ..Tree::default() };

@@ -95,6 +95,11 @@ impl UserFiles {
         fitting.collect()
     }
 
+    /// Returns the id of a group, which is given by its name or by that id.
+    pub fn group(&self, group: &str) -> Option<u32> {
+        self.groups_with(|name, _members| name == group).first().copied().or(parse_id(group))
+    }
+
     /// Returns the ids of `NAME`, `ID` or either with `:GROUP`.
     pub fn resolve(&self, user: &str) -> Result<ImageUser, String> {
         let (user, group) = split(user);
@@ -105,8 +110,7 @@ impl UserFiles {
         let mut ids = ids.ok_or_else(|| lacks("user", user))?;
         let mut groups = Vec::new();
         if let Some(group) = group {
-            let named = self.groups_with(|name, _members| name == group).first().copied();
-            ids.group = named.or(parse_id(group)).ok_or_else(|| lacks("group", group))?;
+            ids.group = self.group(group).ok_or_else(|| lacks("group", group))?;
         } else if let Some(Account { name: own, .. }) = account {
             groups = self.groups_with(|_name, members| members.split(',').any(|name| name == own));
         }

@@ -463,6 +463,15 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "`quorate export` replays this member's log from its last checkpoint, and gives no result \
          unless every response matches and the program saves. Try another member. Otherwise stop \
          the replica, and follow \"Rescue the data\" in docs/repair/program.md.";
+    "program-memory":
+        "Members use different amounts of memory, so `mem_limit` makes no allocation fail. A \
+         request that passes it, and has itself added over a quarter of it, counts as a crash. Any \
+         other excess only gives this warning. Each machine needs twice the sum of all limits, \
+         because a rehearsal runs a second instance.";
+    "program-many-folders":
+        "A replica gives written files the agreed time in at most 8,192 folders. In any other, such \
+         a file always shows the time of the present request, so it never expires. An image under \
+         edition 6 has no such limit.";
     "program-go-unedited":
         "The mechanism `go` edits only executables of Go 1.22 to 1.27 whose runtime has the usual \
          machine code. Another one runs unchanged, so the order of its maps differs between \

@@ -18,11 +18,11 @@ void *memset(void *to, int value, uint64_t bytes) {
     return to;
 }
 
-/* Makes a call at which `pthread_cancel` ends the thread. */
-long cancellable_call(long number, long a, long b, long c, long d) {
+/* Makes a call at which `pthread_cancel` ends the thread. `last` is the sixth argument. */
+long cancellable_call(long number, long a, long b, long c, long d, long last) {
     int before = 0;
     if (pthread_setcanceltype) pthread_setcanceltype(CANCEL_AT_ONCE, &before);
-    long result = call(number, a, b, c, d, 0, 0);
+    long result = call(number, a, b, c, d, 0, last);
     if (pthread_setcanceltype) pthread_setcanceltype(before, &before);
     return result;
 }

@@ -20,7 +20,8 @@ struct export {
     WITH_64(EACH, __fxstat, old_fstat) WITH_64(EACH, __fxstatat, old_fstatat) \
     WITH_64(EACH, open, agreed_open) WITH_64(EACH, openat, agreed_openat) \
     EACH(accept, agreed_accept) EACH(accept4, agreed_accept4) EACH(syscall, agreed_syscall) \
-    EACH(getsockname, agreed_getsockname) EACH(getpeername, agreed_getpeername)
+    EACH(getsockname, agreed_getsockname) EACH(getpeername, agreed_getpeername) \
+    EACH(access, agreed_access)
 
 /* Each name jumps to `choose` with its `struct export` in r11, which no call preserves. */
 #define DEFINE(name, ours) \

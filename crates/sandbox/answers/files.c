@@ -1,26 +1,9 @@
-/* Repeats the tracer's answers to the `stat` family; see `src/program/tracer/attributes.rs`. */
-#include "library.h"
+/* Repeats the tracer's answers to the `stat` family; see `src/tracer/attributes.rs`. */
+#include "attributes.h"
 
-enum { NO_FOLLOW = 0x100, NO_AUTOMOUNT = 0x800, EMPTY_PATH = 0x1000, BASIC_AND_BIRTH = 0xfff };
-enum { TYPE = 0170000, FOLDER = 0040000, REGULAR = 0100000, LINK = 0120000 };
-enum { MISSING = -2, BAD_DESCRIPTOR = -9, BAD_ARGUMENT = -22, MONOTONIC = 1 };
-enum { DEVICE = 0xff, FOLDER_BYTES = 4096, FILES = 1024, MILLISECOND = 1000000, SECOND = 1000000000 };
+enum { BAD_DESCRIPTOR = -9, BAD_ARGUMENT = -22, MONOTONIC = 1, FILES = 1024, MILLISECOND = 1000000 };
 
-struct time {
-    uint64_t seconds, nanoseconds;
-};
-
-/* The kernel's `struct statx` and `struct stat`. */
-struct wide {
-    uint32_t mask, block_bytes;
-    uint64_t attributes;
-    uint32_t links, user, group;
-    uint16_t mode;
-    uint64_t inode, size, blocks, attributes_mask;
-    struct time accessed, born, changed, modified;
-    uint64_t special_device, device, mount, rest[13];
-};
-
+/* The kernel's `struct stat`. */
 struct narrow {
     uint64_t device, inode, links;
     uint32_t mode, user;
@@ -44,13 +27,6 @@ struct receipt {
 /* The path counts, because the tracer decides by its text whether a file is the program's own. */
 struct key {
     uint64_t path, mount, device, inode, born;
-};
-
-struct request {
-    long number;
-    int folder, flags;
-    const char *path;
-    void *out;
 };
 
 static struct {
@@ -100,7 +76,7 @@ static long examine(const struct request *request, struct wide *real, struct key
 }
 
 /* Lets the tracer answer. With a receipt, it also says whether the answer may be repeated. */
-static long ask(const struct request *request, struct receipt *receipt) {
+long ask(const struct request *request, void *receipt) {
     long folder = receipt ? ASKING(request->folder) : request->folder;
     long path = (long)request->path, out = (long)request->out;
     if (request->number == STATX) {
@@ -165,13 +141,13 @@ static int agree(const struct request *request, const struct receipt *receipt, s
     file->born = receipt->born;
     file->inode = receipt->inode;
     if (receipt->user_changes) file->user = receipt->user, file->group = receipt->group;
-    file->device = (uint64_t)DEVICE << 32;
-    if ((file->mode & TYPE) == FOLDER) file->size = FOLDER_BYTES;
-    file->blocks = (file->size + 4095) / 4096 * 8;
     return 1;
 }
 
-static int deliver(const struct request *request, const struct wide *file) {
+int deliver(const struct request *request, struct wide *file) {
+    file->device = (uint64_t)DEVICE << 32;
+    if ((file->mode & TYPE) == FOLDER) file->size = FOLDER_BYTES;
+    file->blocks = (file->size + 4095) / 4096 * 8;
     if (request->number == STATX) return write_out(request->out, file, sizeof *file);
     struct narrow narrow = {
         .device = DEVICE, .inode = file->inode, .links = file->links, .mode = file->mode,
@@ -188,6 +164,7 @@ static long answer(const struct request *request) {
     struct receipt receipt;
     int has_usual_flags = !(request->flags & ~(NO_FOLLOW | NO_AUTOMOUNT | EMPTY_PATH));
     if (!is_on() || !request->path || !has_usual_flags) return ask(request, 0);
+    if (notes()->has_container) return stat_by_row(request);
     long result = examine(request, &file, &key);
     if (result == MISSING) return result;
     if (result || !is_plain(request, &file)) return ask(request, 0);

@@ -20,8 +20,9 @@ enum { PAGE_BYTES = 4096, CURRENT_FOLDER = -100 };
 
 /* The system calls of x86-64. */
 enum {
-    MPROTECT = 10, SIGPROCMASK = 14, GETPID = 39, GETSOCKNAME = 51, GETPEERNAME = 52, GETSOCKOPT = 55,
-    FCNTL = 72, READLINK = 89, CLOCK_GETTIME = 228, OPENAT = 257, FSTATAT = 262, ACCEPT4 = 288, STATX = 332
+    CLOSE = 3, MMAP = 9, MPROTECT = 10, SIGPROCMASK = 14, ACCESS = 21, GETPID = 39, GETSOCKNAME = 51,
+    GETPEERNAME = 52, GETSOCKOPT = 55, FCNTL = 72, READLINK = 89, CLOCK_GETTIME = 228, OPENAT = 257,
+    FSTATAT = 262, FACCESSAT = 269, ACCEPT4 = 288, STATX = 332
 };
 
 /* The `Dl_info` of glibc and musl. */
@@ -61,7 +62,8 @@ static inline long call(long number, long a, long b, long c, long d, long e, lon
 }
 
 /* calls.c */
-long cancellable_call(long number, long a, long b, long c, long d);
+long cancellable_call(long number, long a, long b, long c, long d, long last);
+void *memset(void *to, int value, uint64_t bytes);
 long finish(long result);
 int is_readable(const void *at);
 int write_out(void *to, const void *from, uint64_t bytes);
@@ -70,6 +72,11 @@ uint64_t hash(const char *text);
 /* exports.c */
 int is_in_libc(const void *function);
 void find_next_functions(void);
+
+/* rows.c */
+void map_changes(void);
+long open_by_row(int folder, const char *path, int flags, int mode);
+long agreed_access(const char *path, int wanted);
 
 /* files.c and opens.c */
 long agreed_stat(const char *path, void *out);

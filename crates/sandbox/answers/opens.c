@@ -29,10 +29,11 @@ static uint64_t key_of(const char *path, int flags) {
 }
 
 long agreed_openat(int folder, const char *path, int flags, int mode) {
+    if (is_on() && notes()->has_container) return finish(open_by_row(folder, path, flags, mode));
     uint64_t sum = key_of(path, flags);
     uint64_t *slot = &seen[sum / 2 % PATHS];
     int is_seen = sum && __atomic_load_n(slot, __ATOMIC_RELAXED) == sum;
-    long result = cancellable_call(OPENAT, is_seen ? DIRECT(folder) : folder, (long)path, flags, mode);
+    long result = cancellable_call(OPENAT, is_seen ? DIRECT(folder) : folder, (long)path, flags, mode, 0);
     if (sum && result >= 0) __atomic_store_n(slot, sum, __ATOMIC_RELAXED);
     return finish(result);
 }

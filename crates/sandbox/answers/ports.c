@@ -64,9 +64,9 @@ static int has_accepted(void) {
 
 long agreed_accept4(int socket, struct address *out, uint32_t *room, int flags) {
     if (!is_agreed(socket, out, room) || !has_accepted()) {
-        return finish(cancellable_call(ACCEPT4, socket, (long)out, (long)room, flags));
+        return finish(cancellable_call(ACCEPT4, socket, (long)out, (long)room, flags, 0));
     }
-    return show_port(cancellable_call(ACCEPT4, DIRECT(socket), (long)out, (long)room, flags), out, PEER_PORT);
+    return show_port(cancellable_call(ACCEPT4, DIRECT(socket), (long)out, (long)room, flags, 0), out, PEER_PORT);
 }
 
 long agreed_accept(int socket, struct address *out, uint32_t *room) {

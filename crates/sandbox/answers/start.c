@@ -39,6 +39,7 @@ __attribute__((constructor)) static void start(void) {
     if (call(FCNTL, CLOCK_DESCRIPTOR, GET_SEALS, 0, 0, 0, 0) == CLOCK_SEALS) {
         clock_file = (const char *)getauxval(VDSO_ENTRY);
     }
+    if (is_on() && notes()->has_container) map_changes();
     /* Another thread could be running the code that changes. */
     int is_alone = &__libc_single_threaded && __libc_single_threaded;
     if (is_on() && is_alone && can_search && dladdr1) {
@@ -49,6 +50,7 @@ __attribute__((constructor)) static void start(void) {
         redirect("statx", agreed_statx);
         redirect("open", agreed_open);
         redirect("openat", agreed_openat);
+        if (notes()->has_container) redirect("access", agreed_access);
     }
     *__errno_location() = error;
 }

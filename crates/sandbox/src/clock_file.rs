@@ -18,7 +18,10 @@ use rustix::{
 use std::{
     fs::File,
     io,
-    os::unix::fs::FileExt as _,
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::fs::FileExt as _,
+    },
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -132,17 +135,27 @@ impl ClockFile {
 pub(crate) struct TimeFiles {
     pub(crate) clock: Option<File>,
     pub(crate) timers: Option<OpenedTimerFile>,
+    /// For a container, the queue of writes to its files.
+    pub(crate) writes: Option<OwnedFd>,
 }
 
 impl TimeFiles {
     /// Opens them in the guard, before that enters the sandbox's namespaces.
     pub(crate) fn open(program: &TracedProgram) -> io::Result<Self> {
         Ok(Self {
+            writes: program.container.as_ref().map(|_plan| take_output()).transpose()?,
             // Without this file, the program is slower but gets the same times.
             clock: program.clock_file.as_ref().and_then(|path| inherit(path).ok()),
             timers: program.timers.as_ref().map(OpenedTimerFile::open).transpose()?,
         })
     }
+}
+
+/// Returns the descriptor that the replica has passed as standard output, because no path leads to
+/// it. That output then goes where errors do.
+fn take_output() -> io::Result<OwnedFd> {
+    let taken = io::stdout().as_fd().try_clone_to_owned()?;
+    Ok(rustix::stdio::dup2_stdout(io::stderr()).and(Ok(taken))?)
 }
 
 /// Opens the file so that this process's children have it as [`DESCRIPTOR`].

@@ -48,7 +48,7 @@ pub use descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, parent_of};
 pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use listener::{Listener, TCP, UDP};
 pub use mail_file::{MailFile, WrittenMail};
-pub use messages::{GuardMessage, TimerPaths, TracedProgram};
+pub use messages::{ContainerPlan, GuardMessage, MountClaim, TimerPaths, TracedProgram};
 pub use notices::{
     CALLS_UNDETECTED, Notice, NoticeBoard, Notices, OUTSIDE_CALL, network::MissingPorts,
 };

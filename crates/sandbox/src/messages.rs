@@ -1,8 +1,13 @@
 //! What a replica tells the guard and the tracer.
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_inodes::{ImageFiles, ListedFile};
 use quorate_types::{Digest, UnixMillis};
-use quorate_version::{Behaviour, rules::user::ImageUser, subnet::Subnet};
+use quorate_version::{
+    Behaviour,
+    rules::user::{ImageUser, Owner},
+    subnet::Subnet,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,8 +58,8 @@ pub struct TracedProgram {
     pub names_root: bool,
     /// How it is treated.
     pub behaviour: Behaviour,
-    /// Whether its root is read-only by its own choice.
-    pub is_read_only: bool,
+    /// `None` unless it runs as a container.
+    pub container: Option<ContainerPlan>,
     /// The signal that its first process gets at a stop.
     pub stop_signal: i32,
     /// For an image, the folders of its state, as it sees them.
@@ -63,6 +68,52 @@ pub struct TracedProgram {
     pub user: ImageUser,
     /// The file with the owners of the image's files.
     pub owners: PathBuf,
+}
+
+/// What an image needs to run as a container.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct ContainerPlan {
+    /// Its name among the program's images.
+    pub name: String,
+    /// The folder of the whole program, which has the table of its files.
+    pub program_home: PathBuf,
+    /// The file that lists the image's entries.
+    pub listed: PathBuf,
+    /// The folder with what it writes outside its volumes.
+    pub changes: PathBuf,
+    /// The user of its first process.
+    pub user: ImageUser,
+    /// Its capabilities, one in each bit.
+    pub capabilities: u64,
+    /// Whether no file raises its rights.
+    pub gains_no_privileges: bool,
+    /// Whether its root is read-only by its own choice.
+    pub is_read_only: bool,
+    /// The mounts that get an owner.
+    pub claims: Vec<MountClaim>,
+    /// The most processes that it may have.
+    pub processes_max: u32,
+    /// The most memory that it should use.
+    pub memory_bytes_max: Option<u64>,
+}
+
+/// The owner of a mounted file or folder.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct MountClaim {
+    /// Its absolute path.
+    pub target: PathBuf,
+    /// Its user and its group.
+    pub owner: Owner,
+    /// Its permissions, unless it keeps its own.
+    pub mode: Option<u32>,
+}
+
+impl ContainerPlan {
+    /// Whether it can never become another user, if its image has these entries.
+    pub(crate) fn stays_one_user(&self, listed: &ImageFiles) -> bool {
+        let can_raise = |(_path, file): (_, &ListedFile)| file.rights.raises_rights();
+        self.user.ids.user != 0 && (self.gains_no_privileges || !listed.all().any(can_raise))
+    }
 }
 
 /// Where a guard finds the time, and the orders to fire timers.

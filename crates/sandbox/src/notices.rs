@@ -53,6 +53,15 @@ const ENDED_BY_TIMER: &str = "the program has ended in one of its timers, which 
     which keeps the data; otherwise deploy a version without that fault, and name this one in \
     `copy.keep_killed`";
 
+const MANY_FOLDERS: &str = "the program has more than 8,192 folders, so files that it writes in the \
+    others never age; run it from an image under edition 6, or merge its folders";
+
+const MEMORY: &str = "program-memory";
+const LITTLE_MEMORY: &str = "this machine has less memory than twice the sum of the services' \
+    limits, and a rehearsal runs a second instance; add memory, or lower `mem_limit`";
+const MUCH_MEMORY: &str = "uses more memory than its `mem_limit`, and no single request is to blame; \
+    restart it with `quorate deploy --again`, or raise that limit";
+
 const COOKIE_DROPPED: &str = "never comes back to the program, because a server could read another \
     cookie in it; let the program percent-encode its value";
 
@@ -109,6 +118,12 @@ pub enum Notice {
     EndedByTimer,
     /// Under `users`, it has set a cookie with this name that does not come back.
     CookieDropped(String),
+    /// This service uses more memory than its limit.
+    MuchMemory(String),
+    /// The machine has less than twice the sum of those limits.
+    LittleMemory,
+    /// The program has more folders than the replica watches.
+    ManyFolders,
 }
 
 impl fmt::Display for Notice {
@@ -123,6 +138,9 @@ impl fmt::Display for Notice {
             Self::LoopbackOpened(port) => write!(f, "{MARK}localhost-opened {port}"),
             Self::PortsClosed(missing) => write!(f, "{MARK}closed {}", serde_json::json!(missing)),
             Self::OwnPort(port) => write!(f, "{MARK}own-port {port}"),
+            Self::MuchMemory(name) => write!(f, "{MARK}memory {}", serde_json::json!(name)),
+            Self::LittleMemory => write!(f, "{MARK}little memory"),
+            Self::ManyFolders => write!(f, "{MARK}many folders"),
             Self::GoUnedited => write!(f, "{MARK}unedited go"),
             Self::Reachable(Some(port)) => write!(f, "{MARK}reachable {port}"),
             Self::Reachable(None) => write!(f, "{MARK}reachable main"),
@@ -160,6 +178,9 @@ impl Notice {
             ("crashed", name) => serde_json::from_str(name).ok().map(Self::ServerCrashed),
             ("killed", name) => serde_json::from_str(name).ok().map(Self::KilledAtStop),
             ("abandoned", name) => serde_json::from_str(name).ok().map(Self::Abandoned),
+            ("memory", name) => serde_json::from_str(name).ok().map(Self::MuchMemory),
+            ("little", "memory") => Some(Self::LittleMemory),
+            ("many", "folders") => Some(Self::ManyFolders),
             ("stop", "unpassed") => Some(Self::StopNotPassedOn),
             ("sealed", "out") => Some(Self::SealedOut),
             ("never", "idle") => Some(Self::NeverIdle),
@@ -230,6 +251,17 @@ impl Notice {
             Self::CookieDropped(ref name) => {
                 ("user-cookie-dropped", format!("the cookie {name:?} {COOKIE_DROPPED}"))
             }
+            Self::MuchMemory(ref name) => {
+                let named = if audience == Audience::Operators {
+                    format!("{name:?}")
+                } else {
+                    "a service".into()
+                };
+                (MEMORY, format!("{named} {MUCH_MEMORY}"))
+            }
+            Self::LittleMemory if audience == Audience::Public => return None,
+            Self::LittleMemory => (MEMORY, LITTLE_MEMORY.to_owned()),
+            Self::ManyFolders => ("program-many-folders", MANY_FOLDERS.to_owned()),
             Self::OwnPort(_) | Self::LoopbackOpened(_) | Self::SealedOut => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })

@@ -42,6 +42,13 @@ impl ProcessStatus {
         words.map(str::parse).collect::<Result<_, _>>().unwrap_or_default()
     }
 
+    /// Returns a size, which the kernel gives in KiB. One that is missing counts as 0.
+    #[cfg(target_arch = "x86_64")]
+    pub(crate) fn bytes(&self, label: &str) -> u64 {
+        let word = self.value(label).and_then(|value| value.split_whitespace().next());
+        word.and_then(|word| word.parse().ok()).map_or(0, |kib: u64| kib << 10)
+    }
+
     /// Whether the set is known to have the signal.
     pub(crate) fn has(&self, set: SignalSet, signal: i32) -> bool {
         self.bit(set, signal) == Some(true)

@@ -13,6 +13,7 @@
 //! | `overlay` | namespaces: builds the writable root of an image instead |
 //! | `services` | namespaces: adds a service's mounts to that root |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
+//! | `own_files` | Landlock: finds what the only user of an image may reach in it |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
 //! | `network` | namespaces: gives it a network without a link to the machine |
 //! | `seal` | also keeps the instance of a rehearsal from the machine's Unix sockets |
@@ -35,6 +36,7 @@ pub(crate) mod network;
 mod old_stop;
 mod ordered_stop;
 mod overlay;
+mod own_files;
 mod report;
 pub(crate) mod rules;
 mod seal;
@@ -42,12 +44,16 @@ mod services;
 pub mod stop;
 mod supervisor;
 
-use crate::exceptions::{Author, SandboxExceptions};
+use crate::{
+    exceptions::{Author, SandboxExceptions},
+    messages::ContainerPlan,
+};
 use access::AccessList;
 pub use access::POSTGRES_SOCKETS;
 use filter::{Fallbacks, UserCalls};
 pub use kernel::KernelFeatures;
 use network::NetworkPlace;
+use own_files::OwnFiles;
 use quorate_version::{
     Behaviour,
     image_parts::ImageFolders,
@@ -193,8 +199,11 @@ impl Sandbox {
             None => {}
         }
         if self.kernel.has_mounts() {
-            let further =
-                if self.image.is_some() { overlay::CAPABILITY } else { CapabilitySet::empty() };
+            let further = if self.image.is_some() {
+                self.image_capabilities()
+            } else {
+                CapabilitySet::empty()
+            };
             // Otherwise init makes that namespace, and stays outside it.
             let pids = self.kernel.pids && !self.behaviour.is_process_one;
             mounts::prepare(pids, self.maps_user(), further)?;
@@ -204,24 +213,29 @@ impl Sandbox {
 
     /// Confines this process, which has one thread, and everything that it starts. `line` is the
     /// program's command line.
-    pub(crate) fn enter(&self, line: &str) -> io::Result<()> {
+    pub(crate) fn enter(&self, line: &str, container: Option<&ContainerPlan>) -> io::Result<()> {
+        let mut own_files = None;
         let mut access = AccessList::of(self, line, |name| env::var_os(name))?;
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
         let compile = || filter::compile(fallbacks, self.behaviour, self.user_calls());
         let filters = self.kernel.seccomp.then(compile).transpose()?;
         if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
             mounts::name_host(image.host_name.as_deref())?;
+            let only_user = container.map(own_files::only_user).transpose()?.flatten();
             overlay::enter(&access, &self.home, (root, image), self.behaviour.is_process_one)?;
             std::fs::create_dir_all(&image.working)
                 .and_then(|()| env::set_current_dir(&image.working))
                 .map_err(mounts::context("the image's working folder"))?;
+            if let Some((actor, listed)) = only_user {
+                own_files = Some(OwnFiles::of(&actor, &listed, image, &env::current_dir()?));
+            }
         } else if self.kernel.has_mounts() {
             let alias = self.is_equal.then_some(Path::new(AGREED_HOME));
             alias.iter().try_for_each(|_| mounts::name_host(None))?;
             mounts::enter(&mut access, Some(&self.home), alias, self.kernel.pids)?;
             env::set_current_dir(layout::work(alias.unwrap_or(&self.home)))?;
         }
-        rules::apply(self, &access).map_err(io::Error::other)?;
+        rules::apply(self, &access, own_files.as_ref())?;
         // A filter may let `capset` succeed without effect, so this comes first.
         self.drop_capabilities()?;
         filters.iter().flatten().try_for_each(filter::apply)?;
@@ -229,8 +243,20 @@ impl Sandbox {
         Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
     }
 
+    /// Returns what every process of an image really has. `chroot` cannot leave its mounts.
+    fn image_capabilities(&self) -> CapabilitySet {
+        let further = if self.behaviour.has_container {
+            CapabilitySet::SYS_CHROOT
+        } else {
+            CapabilitySet::empty()
+        };
+        overlay::CAPABILITY | further
+    }
+
     fn user_calls(&self) -> UserCalls {
-        if self.behaviour.has_users {
+        if self.behaviour.has_container {
+            UserCalls::Contained
+        } else if self.behaviour.has_users {
             UserCalls::Traced
         } else if self.image.is_some() {
             UserCalls::Ignored
@@ -252,10 +278,11 @@ impl Sandbox {
         // ambient capability ends, because it is no longer inheritable.
         let is_root = self.behaviour.has_users && self.maps_user();
         let held = capabilities(None)?;
+        let allowed = if is_root { CAPABILITIES | self.image_capabilities() } else { CAPABILITIES };
         let kept = CapabilitySets {
-            effective: held.effective & CAPABILITIES,
-            permitted: held.permitted & CAPABILITIES,
-            inheritable: if is_root { overlay::CAPABILITY } else { CapabilitySet::empty() },
+            effective: held.effective & allowed,
+            permitted: held.permitted & allowed,
+            inheritable: if is_root { self.image_capabilities() } else { CapabilitySet::empty() },
         };
         Ok(set_capabilities(None, kept)?)
     }

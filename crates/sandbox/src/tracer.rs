@@ -22,7 +22,8 @@
 //! | `deaths`, `crashes` | notice that the machine has killed a process, or a server has crashed |
 //! | `stopping` | judges the exits during a stop |
 //! | `kills`, `signals` | read the calls that send signals, and give each to the right thread |
-//! | `users`, `credentials`, `privileges` | give an image its users, and root's rights |
+//! | `container` | gives an image the users, files and limits of a container |
+//! | `users`, `credentials`, `peers`, `privileges` | give an older one its users, and root's rights |
 //! | `opened` | reports which files of the machine the program uses |
 //! | `network` | translates ports, and ties listeners to the loopback device |
 //! | `attributes`, `identities` | give files equal times, inode numbers and owners, and hide holes |
@@ -54,6 +55,7 @@
 
 mod attributes;
 mod clock;
+mod container;
 mod crashes;
 mod credentials;
 mod deaths;
@@ -70,6 +72,7 @@ mod listings;
 mod network;
 mod opened;
 mod parents;
+mod peers;
 mod privileges;
 mod processes;
 mod randomness;
@@ -93,6 +96,7 @@ use attributes::{
     owners::{Answer, Viewer},
 };
 use clock::{Clock, PendingWait};
+use container::{Container, PendingChange};
 use devices::Devices;
 use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
@@ -184,9 +188,14 @@ enum AfterCall {
     Kill,
     /// Looks at a file that may have been opened for writing.
     Opened,
-    /// Hides that a file whose mode or times were set is read-only. With the call, it
-    /// hides that only for a device.
-    Touched(Option<privileges::Touch>),
+    /// Hides that a file whose mode or times were set is read-only.
+    Touched,
+    /// Changes the rows of a container's files.
+    File(Box<PendingChange>),
+    /// Does both that and what [`Self::Opened`] does.
+    OpenedFile(Box<PendingChange>),
+    /// Ends a call that has made no thread or process.
+    Fork,
     Stat(PendingStat),
     /// Changes only the owner in the answer.
     Owner(Answer, Viewer),
@@ -202,7 +211,7 @@ enum AfterCall {
 pub(crate) struct Tracer {
     init: i32,
     behaviour: Behaviour,
-    is_read_only: bool,
+
     /// Whether init has started the program. What init does is not the same in all releases.
     is_running: bool,
     clock: Clock,
@@ -213,6 +222,9 @@ pub(crate) struct Tracer {
     processes: Processes,
     /// `None` unless the program is an image with users.
     users: Option<Users>,
+    /// From edition 6 on, this replaces those, and most of `attributes`.
+    container: Option<Container>,
+
     network: Network,
     attributes: Attributes,
     listings: Listings,
@@ -233,8 +245,12 @@ impl Tracer {
             | Options::PTRACE_O_EXITKILL;
         ptrace::seize(Pid::from_raw(init), options)
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
-        let library = files.clock.as_ref().and_then(|file| Library::new(&program, file));
-        let has_users = program.behaviour.has_users;
+        let mut library = files.clock.as_ref().and_then(|file| Library::new(&program, file));
+        let container = program
+            .container
+            .clone()
+            .map(|plan| Container::new(plan, files.writes, library.take()));
+        let has_users = program.behaviour.has_users && container.is_none();
         let owners = has_users.then(|| ImageOwners::read(&program.owners)).transpose();
         let owners =
             owners.map_err(|error| io::Error::other(format!("the image's owners: {error}")))?;
@@ -242,7 +258,9 @@ impl Tracer {
             init,
             users: has_users.then(|| Users::new(&program.user)),
             behaviour: program.behaviour,
-            is_read_only: program.is_read_only,
+
+            container: container.transpose()?,
+
             is_running: false,
             clock: Clock::new(program.behaviour, files.clock),
             timers: files.timers.map(|file| Timers::new(file, program.behaviour)),
@@ -258,6 +276,12 @@ impl Tracer {
     }
 
     pub(crate) fn on_message(&mut self, message: GuardMessage) {
+        if let GuardMessage::Begin(..) | GuardMessage::BeginReads(..) = message
+            && let Some(memory) =
+                self.container.as_mut().and_then(|container| container.memory.as_mut())
+        {
+            memory.on_request(self.processes.deaths.is_live);
+        }
         match message {
             GuardMessage::Start(secret) => {
                 self.streams.set_secret(secret);
@@ -286,6 +310,20 @@ impl Tracer {
     /// Reports the program's timers, if it has that mechanism. Returns where orders arrive.
     pub(crate) fn prepare_sleep(&mut self) -> Option<BorrowedFd<'_>> {
         self.timers.as_mut().map(Timers::prepare_sleep)
+    }
+
+    /// Samples a container's memory, if that is due. Returns when it is due again.
+    pub(crate) fn watch_memory(&mut self) -> Option<Duration> {
+        let next = self.container.as_mut()?.watch_memory(&self.processes.family);
+        self.end_if_failed();
+        next
+    }
+
+    fn end_if_failed(&mut self) {
+        if let Some(reason) = self.container.as_mut().and_then(|container| container.failure.take())
+        {
+            self.processes.end_all(EarlyEnd::Loss, &format!("({reason})"));
+        }
     }
 
     /// Keeps time from passing under the mechanism `timers`, or lets it pass again.
@@ -317,6 +355,8 @@ impl Tracer {
 
     /// Notes that a stop begins. Returns the program's first process, if that runs.
     pub(crate) fn begin_stop(&mut self) -> Option<i32> {
+        // A program may need more memory to save.
+        self.container.iter_mut().for_each(|container| container.memory = None);
         let first = self.processes.begin_stop();
         if self.is_running { first } else { None }
     }
@@ -335,7 +375,9 @@ impl Tracer {
     pub(crate) fn on_change(&mut self, id: i32, status: i32) {
         let thread = Thread(Pid::from_raw(id));
         let pending = self.pending.remove(&id);
+        self.container.iter_mut().for_each(|container| container.on_stop(thread));
         if !libc::WIFSTOPPED(status) {
+            self.container.iter_mut().for_each(|it| it.forget(thread, &self.processes.family));
             self.processes.after_exit(thread, ExitStatus::from_raw(status));
             self.with_users(|users| users.forget(id));
             self.streams.forget(thread);
@@ -360,16 +402,17 @@ impl Tracer {
             }
             (libc::PTRACE_EVENT_SECCOMP, _) => _ = self.start_call(thread),
             (libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE, _) => {
-                self.add_process(Thread(Pid::from_raw(event())));
+                self.add_process(Thread(Pid::from_raw(event())), Some(thread));
             }
             _ if id == self.init => {}
             (libc::PTRACE_EVENT_STOP, _) => {
-                self.add_process(thread);
+                self.add_process(thread, None);
                 self.clock.rows.iter_mut().for_each(|it| it.on_new_thread(thread))
             }
             (libc::PTRACE_EVENT_EXEC, _) => _ = self.start_image(thread),
             _ => {}
         }
+        self.end_if_failed();
         let is_watched = self.pending.contains_key(&id)
             || self.clock.follows(thread)
             || self.timers.as_ref().is_some_and(|timers| timers.watches(thread));
@@ -387,12 +430,15 @@ impl Tracer {
         }
     }
 
-    /// Looks at a thread that may be a new process.
-    fn add_process(&mut self, thread: Thread) {
+    /// Looks at a thread that may be a new process. `creator` has made it, if that is known.
+    fn add_process(&mut self, thread: Thread, creator: Option<Thread>) {
         self.timers.iter_mut().for_each(|timers| timers.add(thread));
         if let Some(parent) = self.processes.add(thread) {
             self.with_users(|users| users.on_fork(parent, thread.0.as_raw()));
         }
+        self.container
+            .iter_mut()
+            .for_each(|it| it.add(thread, creator, &mut self.processes.family));
     }
 
     /// Changes the users, if there are any, and tells the library.
@@ -418,6 +464,7 @@ impl Tracer {
         }
         self.is_running = true;
         self.with_users(|users| users.on_exec(thread.0.as_raw()));
+        let is_secure = self.container.as_mut().is_some_and(|it| it.on_exec(thread, former));
         let stack = ptrace::getregs(thread.0).ok()?.rsp;
         let [count] = thread.read_words(stack)?;
         let mut at = stack.checked_add(count.checked_add(2)?.checked_mul(8)?)?;
@@ -447,6 +494,9 @@ impl Tracer {
                         .for_each(|path| self.devices.note_opened(thread, libc::AT_FDCWD, path));
                 }
                 [kind @ libc::AT_UID..=libc::AT_EGID, _] => _ = self.show_id(thread, at, kind),
+                [libc::AT_SECURE, _] if is_secure => {
+                    thread.write_words(at, [libc::AT_SECURE, 1])?
+                }
                 [libc::AT_RANDOM, address] => {
                     _ = self.streams.seed_image(thread, address, self.behaviour)
                 }
@@ -458,7 +508,10 @@ impl Tracer {
 
     /// Sets an entry of the auxiliary vector that names a user or a group.
     fn show_id(&mut self, thread: Thread, at: u64, kind: u64) -> Option<()> {
-        let credentials = self.users.as_ref()?.of(thread, &mut self.processes.family);
+        let credentials = match &self.container {
+            Some(container) => &container.users.of(thread).credentials,
+            None => self.users.as_ref()?.of(thread, &mut self.processes.family),
+        };
         let id = match kind {
             libc::AT_UID => credentials.users.real,
             libc::AT_EUID => credentials.users.effective,
@@ -475,7 +528,12 @@ impl Tracer {
         if self.processes.retire_at_exit(&call).is_some() {
             return Some(());
         }
-        let action = self.processes.handle(&call).or_else(|| self.answer(&call))?;
+        let action = match self.processes.handle(&call) {
+            Some(Action::Finish(AfterCall::Opened)) if self.container.is_some() => {
+                self.open_for_writing(&call)
+            }
+            action => action.or_else(|| self.answer(&call))?,
+        };
         match action {
             Action::Changed => {}
             Action::Return(value) => {
@@ -496,6 +554,20 @@ impl Tracer {
             }
         }
         Some(())
+    }
+
+    /// Answers a call that concerns both a container and the search for keepers.
+    fn open_for_writing(&mut self, call: &SystemCall) -> Action {
+        match self.answer(call) {
+            Some(Action::Finish(AfterCall::File(change))) => {
+                Action::Finish(AfterCall::OpenedFile(change))
+            }
+            Some(Action::Return(error)) => {
+                self.processes.keepers.on_failed_open(error.cast_signed().wrapping_neg());
+                Action::Return(error)
+            }
+            _ => Action::Finish(AfterCall::Opened),
+        }
     }
 
     fn rewrite(&mut self, call: &SystemCall, arguments: [u64; 3]) -> Option<()> {
@@ -522,18 +594,34 @@ impl Tracer {
             .or_else(|| self.devices.handle(call, &mut self.streams, &mut self.processes.family))
             .or_else(|| self.answer_as_user(call))
             .or_else(|| self.network.handle(call))
-            .or_else(|| self.listings.handle(call))
+            .or_else(|| self.list(call))
             .or_else(|| self.answer_for_file(call))
     }
 
+    fn list(&mut self, call: &SystemCall) -> Option<Action> {
+        self.listings.handle(call, |entries| {
+            self.container
+                .iter_mut()
+                .for_each(|it| it.number(call.thread, call.arguments[0], entries));
+        })
+    }
+
     fn answer_as_user(&mut self, call: &SystemCall) -> Option<Action> {
+        if let Some(container) = &mut self.container {
+            return container
+                .handle(call, &self.processes.family)
+                .or_else(|| privileges::handle(call));
+        }
         let users = self.users.as_mut()?;
         let action = users.handle(call, &mut self.processes.family);
         self.attributes.announce_users(users.changes);
-        action.or_else(|| privileges::handle(call, self.is_read_only))
+        action.or_else(|| privileges::handle(call))
     }
 
     fn answer_for_file(&mut self, call: &SystemCall) -> Option<Action> {
+        if self.container.is_some() && call.number != libc::SYS_lseek {
+            return None;
+        }
         let time = self.file_time();
         let find_viewer = || {
             let users = self.users.as_ref()?;
@@ -562,12 +650,19 @@ impl Tracer {
                 self.processes.deaths.finish(thread);
                 Some(())
             }
-            (AfterCall::Touched(call), _) => privileges::finish_touch(thread, call, result),
+            (AfterCall::Touched, _) => privileges::finish_touch(thread, result),
+            (AfterCall::File(change), _) => {
+                self.container.as_mut().map(|it| it.finish(thread, *change, result))
+            }
+            (AfterCall::OpenedFile(change), _) => {
+                self.container.as_mut()?.finish(thread, *change, result);
+                self.finish_call(thread, AfterCall::Opened)
+            }
             (AfterCall::Opened, None) => {
                 self.processes.keepers.on_failed_open(-result);
                 None
             }
-            (_, None) => None,
+            (AfterCall::Fork, _) | (_, None) => None,
             (AfterCall::Opened, _) => {
                 let Processes { keepers, family, .. } = &mut self.processes;
                 keepers.on_opened(thread, result.cast_unsigned(), family)
@@ -577,7 +672,9 @@ impl Tracer {
             }
             (AfterCall::Owner(answer, viewer), _) => answer.show_owner(thread, viewer),
             (AfterCall::Peer { address, length_at }, _) => {
-                self.users.as_ref()?.show_peer(thread, address, length_at)
+                let of_container = self.container.as_ref().map(|container| &container.users.peers);
+                let peers = of_container.or(self.users.as_ref().map(|users| &users.peers))?;
+                peers.show(thread, address, length_at)
             }
             (AfterCall::Stat(stat), _) => self.attributes.edit(thread, stat, self.file_time()),
             (AfterCall::Listing(address), Some(length)) => {

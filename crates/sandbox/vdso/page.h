@@ -28,6 +28,7 @@ struct file_time {
 /* From edition 3 on, the tracer writes this for the library in `answers/`. It never reads it. */
 struct notes {
     uint64_t generation, real_port, seen_port, is_off, user_changes, dates_python, has_own_network;
+    uint64_t has_container;
 };
 
 /* The replica writes this with the header. From edition 4 on, only the tracer lets a clock gain time.

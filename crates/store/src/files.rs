@@ -15,6 +15,7 @@ pub(crate) use entries::{
 pub use file_times::FileTimes;
 pub(crate) use local::is_pid_file;
 
+use quorate_inodes::Table;
 use quorate_system::entries::{remove_written, restore_permissions, set_time};
 use quorate_version::{
     FilesError,
@@ -53,7 +54,7 @@ pub(crate) fn recreate(
         let removed = remove_written(&folder);
         removed.and_then(|()| fs::create_dir_all(&folder)).map_err(FilesError::at(&folder))?;
     }
-    remove_written(&further(home)).map_err(FilesError::at(home))?;
+    remove_written(&further(home)).and(Table::remove(home)).map_err(FilesError::at(home))?;
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
 }
 

@@ -63,6 +63,7 @@ mod hashes;
 pub(crate) mod install;
 pub(crate) mod kept_layer;
 mod manifest;
+pub mod owners;
 mod packed;
 mod repair;
 mod retire;

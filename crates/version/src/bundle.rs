@@ -29,7 +29,9 @@
 //! - **`mounts`:** by absolute target: `{"volume":{"name":NAME,"writable":BOOL,"fills":BOOL}}`,
 //!   `{"files":POSITION}` or `"temporary"`.
 //! - **`restart`:** `"always"` or `{"on_failure":MOST}`, where 0 sets no limit. A version before
-//!   edition 6 has the bundle without this key.
+//!   edition 6 has the bundle without this key, and without the next two.
+//! - **`read_only`:** `true` if it can write only to its mounts.
+//! - **`protection`:** see `crates/version/src/protection.rs`.
 //!
 //! An entry of `files` is `{"file":BASE64}`, `{"program":BASE64}` or `{"folder":{NAME:ENTRY}}`. No
 //! owner, time, project name or order of keys enters a bundle. A deployment with a bundle, or after
@@ -78,6 +80,7 @@ pub use changes::VersionChanges;
 use crate::{
     edition::{Basis, Behaviour},
     error::FilesError,
+    protection::Protection,
     restart_policy::RestartPolicy,
     rules::{preamble::is_default, profile::Profile},
 };
@@ -156,6 +159,9 @@ pub struct Service {
     /// Whether it can write only to its mounts.
     #[serde(skip_serializing_if = "is_default")]
     pub read_only: bool,
+    /// What else keeps it from doing harm.
+    #[serde(skip_serializing_if = "is_default")]
+    pub protection: Protection,
 }
 
 /// What a service finds at a path.
@@ -345,7 +351,12 @@ impl Bundle {
         let behaviour = Behaviour::of(Basis { edition, image: true, ..Basis::default() });
         let known = |service: &Service| Service {
             restart: if behaviour.restarts_services { service.restart } else { RestartPolicy::No },
-            read_only: service.read_only && behaviour.has_read_only_roots,
+            read_only: service.read_only && behaviour.has_container,
+            protection: if behaviour.has_container {
+                service.protection.clone()
+            } else {
+                Protection::default()
+            },
             ..service.clone()
         };
         let services = Vec::from_iter(self.contents.services.iter().map(known));

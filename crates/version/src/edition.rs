@@ -663,12 +663,6 @@ table! {
     /// pairs in which MariaDB reads.
     has_odd_period: Edition(6),
 
-    /// Whether its root seems to have Docker's capabilities.
-    ///
-    /// **`capget`:** While the caller has root's rights, the effective and the permitted set are
-    /// `0xa80425fb`, and the inheritable one is empty. That grants nothing. Before, they were real.
-    shows_capabilities: Images(6),
-
     /// Whether its requests come from an address that is not private.
     ///
     /// `subnet.rs` defines that network.
@@ -700,12 +694,19 @@ table! {
     /// No program notices that, but all members must give a mail the same ID.
     names_mail_by_job: Edition(6),
 
-    /// Whether a service's `read_only` holds.
+    /// Whether it has the users, files and limits of a container.
     ///
-    /// **The root of such a service.** It is mounted read-only, except for a dump script. Setting
-    /// the mode or the times of any read-only file but a device fails with `EROFS` there. Before,
-    /// the key was ignored.
-    has_read_only_roots: Images(6),
+    /// **Users, capabilities, and the owners, modes, numbers and times of files.** They follow
+    /// Linux's rules (`crates/sandbox/src/tracer/container.rs`), and `chroot` works. A state keeps
+    /// owners and modes (`crates/store/src/states/owners.rs`). Before, edition 4's rules held.
+    ///
+    /// **`read_only`:** Such a root is mounted read-only, except for a dump script. Setting the
+    /// owner, the mode or the times of any read-only file but a device fails with `EROFS` there.
+    ///
+    /// **The other keys that protect a service** (`protection.rs`). They hold, except that a dump
+    /// script has Docker's capabilities and no limits of its own. With `mem_limit`,
+    /// `JAVA_TOOL_OPTIONS` ends with `-XX:MaxRAM`. Before, a bundle lacked all of those keys.
+    has_container: Images(6),
 }
 
 impl Behaviour {

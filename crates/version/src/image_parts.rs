@@ -42,6 +42,8 @@ pub struct ImageFolders {
     pub is_used: bool,
     /// Whether only its mounts are writable.
     pub is_read_only: bool,
+    /// The size of its `/dev/shm`, if that has a limit.
+    pub shared_bytes: Option<u64>,
 }
 
 impl ImageFolders {
@@ -84,6 +86,8 @@ pub struct ServiceMount {
     pub is_nested: bool,
     /// For a volume, its folder below `work`.
     pub volume: Option<PathBuf>,
+    /// The size of a temporary folder that has a limit. It is kept in memory then.
+    pub bytes: Option<u64>,
 }
 
 /// A volume that is not inside another. Its paths are relative.

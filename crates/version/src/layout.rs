@@ -9,6 +9,7 @@
 //! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
 //! HOME/private/changes/   for an image instead: what it has written outside its volumes
 //! HOME/with/NAME/   the same for a further image
+//! HOME/inodes/      the owners, modes, numbers and times of its images' files
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
 //! HOME/output.exec.log   that of the last command of `quorate exec`
@@ -68,6 +69,11 @@ pub fn overlay(home: &Path) -> PathBuf {
 /// Returns the folder with the modules for agreed values.
 pub fn agreed(home: &Path) -> PathBuf {
     home.join("agreed")
+}
+
+/// Returns the folder with the table of its images' files.
+pub fn inodes(home: &Path) -> PathBuf {
+    home.join("inodes")
 }
 
 /// Returns the folder with the private folders of further images.

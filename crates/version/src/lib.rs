@@ -19,6 +19,7 @@
 //! | `roots`, `owners`, `image_parts` | name a root, its files' owners, and what a sandbox mounts |
 //! | `layout`, `subnet` | name an instance's folders, and the addresses in its network |
 //! | `readiness`, `restart_policy` | decide when a program is ready, and whether it starts again |
+//! | `protection` | holds the keys that protect a service |
 //! | `body_rules`, `json`, `route` | replace values that cannot agree; name routes |
 //! | `edition` | lists all differences between editions |
 //! | `words`, `text`, `error` | split, parse and quote text; say why files cannot be used |
@@ -35,6 +36,7 @@ pub mod image_parts;
 pub mod json;
 pub mod layout;
 pub mod owners;
+pub mod protection;
 pub mod readiness;
 pub mod restart_policy;
 pub mod roots;

@@ -52,6 +52,11 @@
 //! From edition 6 on, an image has 192.88.99.1 and `2620:4f:8000:ffff::1` in place of 172.17.0.1
 //! and `fd00:ac11::1`.
 //!
+//! From then on, an image also has routes, neighbours and names only for the images with which it
+//! shares one of its `networks`. If that leaves one out, `rp_filter` is 1 for its `eth0`. An image
+//! whose networks are all internal lacks a mail server with a dot in its name, unless that is on
+//! the loopback.
+//!
 //! These are not fixed, and can differ between machines:
 //!
 //! - the ports that the kernel chooses, for clients and for UDP, and all other settings under
@@ -60,7 +65,10 @@
 //!   namespace. They are down, but netlink and `/proc/net` list them;
 //! - the holder's own sockets, which `/proc/net` lists and counts.
 
-use super::edition::Behaviour;
+use super::{
+    edition::Behaviour,
+    protection::{Network, Networks},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -156,6 +164,10 @@ pub struct Subnet {
     pub mail: Option<MailServer>,
     /// How the version is treated.
     pub behaviour: Behaviour,
+    /// The networks of each image that names any.
+    pub networks: Vec<(Position, Networks)>,
+    /// The images that the one which sees this network cannot reach.
+    pub hidden: Vec<Position>,
 }
 
 /// The mail server for which a program is configured. The holder answers there, in each image.
@@ -194,6 +206,10 @@ impl MailServer {
         self.host.parse().unwrap_or(of_name)
     }
 
+    fn is_local(&self) -> bool {
+        self.host.parse().is_ok_and(|address: Ipv4Addr| address.is_loopback())
+    }
+
     /// Whether a call to this target reaches it.
     #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only a tracer uses it"))]
     pub fn is_at(&self, target: SocketAddr) -> bool {
@@ -212,6 +228,7 @@ impl Subnet {
     pub(crate) fn named(&self) -> impl Iterator<Item = (&str, Position)> {
         let names = [self.program.as_ref()].into_iter().chain(self.further.iter().map(Some));
         let named = names.zip(self.positions());
+        let named = named.filter(|(_name, position)| !self.hidden.contains(position));
         let named = named.filter_map(|(name, position)| Some((name?.as_str(), position)));
         named.chain(self.aliases.iter().map(|(alias, position)| (alias.as_str(), *position)))
     }
@@ -241,9 +258,45 @@ impl Subnet {
         }
     }
 
-    /// Whether an image has this address.
+    /// Puts an image into these networks, instead of the default one.
+    pub fn join(&mut self, name: &str, networks: &Networks) {
+        let position = self.find(name).filter(|_position| !networks.is_empty());
+        self.networks.extend(position.map(|position| (position, networks.clone())));
+    }
+
+    fn networks_of(&self, position: Position) -> Networks {
+        let named = self.networks.iter().find(|(own, _networks)| *own == position);
+        let default = || [(Network::DEFAULT.to_owned(), Network::default())].into();
+        named.map_or_else(default, |(_position, networks)| networks.clone())
+    }
+
+    /// Returns it as one image sees it: without what none of its networks has.
+    #[must_use]
+    pub fn seen_from(&self, viewer: Position) -> Self {
+        let own = self.networks_of(viewer);
+        let shares = |position: Position, alias: Option<&String>| {
+            let theirs = self.networks_of(position);
+            let lists = |network: &Network| alias.is_some_and(|it| network.aliases.contains(it));
+            let is_general = !theirs.values().any(lists);
+            theirs.iter().any(|(name, it)| own.contains_key(name) && (is_general || lists(it)))
+        };
+        let mut seen = self.clone();
+        seen.hidden = self.positions().filter(|position| !shares(*position, None)).collect();
+        seen.aliases.retain(|(alias, position)| shares(*position, Some(alias)));
+        // A name without a dot was that of a relay among the services.
+        let is_cut_off = own.values().all(|network| network.internal);
+        seen.mail.take_if(|server| is_cut_off && server.host.contains('.') && !server.is_local());
+        seen
+    }
+
+    /// Returns the positions of the images that can be reached.
+    pub fn reachable(&self) -> impl Iterator<Item = Position> {
+        self.positions().filter(|position| !self.hidden.contains(position))
+    }
+
+    /// Whether one of those has this address.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
-        self.positions().any(|position| position.address() == address)
+        self.reachable().any(|position| position.address() == address)
     }
 }
 
@@ -263,5 +316,25 @@ mod tests {
             let has = |last| subnet.contains(Ipv4Addr::new(172, 18, 0, last));
             assert_eq!([1, 2, 4, 5].map(has), [false, true, true, false]);
         }
+    }
+
+    #[test]
+    fn an_image_sees_only_what_its_networks_have() {
+        let further = vec!["preview".to_owned(), "store".to_owned()];
+        let mut subnet = Subnet { program: Some("web".into()), further, ..Subnet::default() };
+        let [front, back] = [("front", false), ("back", true)]
+            .map(|(name, internal)| (name.to_owned(), Network { internal, ..Network::default() }));
+        subnet.join("web", &[front.clone(), back.clone()].into());
+        subnet.join("preview", &[front].into());
+        subnet.join("store", &[back].into());
+        let mut names_at = |position: u8, mail: &str| {
+            subnet.mail = MailServer::parse(mail);
+            let seen = subnet.seen_from(Position(position));
+            Vec::from_iter(seen.hosts().map(|(name, _address)| name)).join(" ")
+        };
+        assert_eq!(names_at(0, "smtp.example:25"), "web preview store smtp.example");
+        assert_eq!(names_at(1, "smtp.example:25"), "web preview smtp.example");
+        assert_eq!(names_at(2, "smtp.example:25"), "web store");
+        assert_eq!(names_at(2, "relay:25"), "web store relay");
     }
 }

@@ -16,6 +16,7 @@ mod mail;
 mod migrations;
 mod missing;
 mod outages;
+mod protection;
 mod rehearsals;
 mod restarts;
 mod ticks;

@@ -22,7 +22,7 @@ services:
   db:
     DB
     volumes:
-      - {type: tmpfs, target: /run}
+      - {type: tmpfs, target: /run, tmpfs: {size: 1048576}}
       - {type: bind, source: FOLDER/data, target: /rows, bind: {create_host_path: true}}
     networks: {default: {aliases: [store]}}
   worker:
@@ -66,7 +66,7 @@ fn every_spelling_and_every_operator_gets_one_bundle() {
     assert_eq!(json_of(&application, "worker"), expected);
     // Stored versions depend on this.
     assert_eq!(
-        application.bundle.hash().to_string(),
+        application.bundle.in_edition(5).hash().to_string(),
         "e60d94936a55955dfeead6e1478552f79b3257340a2967e7d100b95363354558"
     );
 
@@ -218,7 +218,12 @@ fn the_manual_has_the_same_table_of_keys() {
         ("ignored, with a note", keys::NOTED),
         ("refused, unless the value changes nothing", &conditional),
     ] {
-        let row = page.lines().find(|line| line.starts_with(&format!("| {kind} |"))).unwrap();
+        let mut row = page.lines().find(|line| line.starts_with(&format!("| {kind} |"))).unwrap();
+        let (_before, protecting) = page.split_once("### Keys that protect a service").unwrap();
+        let with_protecting = format!("{row} {}", protecting.split("\n## ").next().unwrap());
+        if kind == "honoured" {
+            row = &with_protecting;
+        }
         names.split(' ').for_each(|name| assert!(row.contains(&format!("`{name}`")), "{name}"));
     }
 }
@@ -265,14 +270,68 @@ proptest! {
 }
 
 #[test]
-fn read_only_enters_the_bundle_from_edition_6_on() {
+fn each_key_that_protects_enters_the_bundle_from_edition_6_on() {
     let desktop = Desktop::new();
-    let read = |keys: &str| desktop.read(&format!("services: {{web: {{SHOP, {keys}}}}}"));
-    let [plain, closed] = ["read_only: no", "read_only: True"].map(|it| read(it).unwrap().bundle);
-    let is_closed = |bundle: &quorate_version::Bundle| bundle.service("web").unwrap().read_only;
-    assert!(is_closed(&closed.in_edition(6)) && !is_closed(&plain));
-    assert_eq!(closed.in_edition(5).hash(), plain.hash());
-    assert!(read("read_only: mostly").unwrap_err().contains("true or false"));
+    let read = |keys: &str| {
+        let top = "networks: {a: {name: same}, b: {name: same, internal: true}}";
+        desktop.read(&format!("services: {{web: {{SHOP, {keys}}}}}\n{top}"))
+    };
+    let plain = read("tmpfs: /run").unwrap().bundle;
+    for (keys, expected) in [
+        ("read_only: True", r#""read_only":true"#),
+        ("cap_drop: [all], cap_add: [cap_kill]", r#"{"capabilities":["KILL"]}"#),
+        ("cap_drop: [ALL]", r#"{"capabilities":[]}"#),
+        ("group_add: [mail, 7]", r#"{"groups":["7","mail"]}"#),
+        ("security_opt: ['no-new-privileges:true']", r#"{"no_new_privileges":true}"#),
+        ("networks: [b]", r#"{"networks":{"a":{"internal":true}}}"#),
+        ("pids_limit: 50", r#"{"processes":50}"#),
+        ("mem_limit: 1.5k", r#"{"memory_bytes":1536}"#),
+        ("deploy: {resources: {limits: {memory: 1K, pids: 9}}}", r#"9,"memory_bytes":1024}"#),
+        ("shm_size: 2kb", r#"{"shared_bytes":2048}"#),
+    ] {
+        let bundle = read(&format!("tmpfs: /run, {keys}")).unwrap().bundle;
+        let text = String::from_utf8(bundle.in_edition(6).text()).unwrap();
+        assert!(text.contains(expected), "{keys}: {text}");
+        assert_eq!(bundle.in_edition(5).hash(), plain.hash(), "{keys}");
+    }
+    let sized = read("tmpfs: '/run:rw,size=1k,mode=770,uid=7'").unwrap().bundle;
+    let text = String::from_utf8(sized.text()).unwrap();
+    assert!(text.contains(r#"{"/run":{"user":7,"mode":504,"bytes":1024}}"#), "{text}");
+    assert_eq!(sized.in_edition(5).hash(), plain.hash());
+    assert!(!desktop.notes().contains("no effect"));
+
+    for keys in ["cap_add: [CHOWN]", "networks: [default]", "security_opt: [seccomp=unconfined]"] {
+        assert_eq!(read(&format!("tmpfs: /run, {keys}")).unwrap().bundle.hash(), plain.hash());
+    }
+    for (keys, reason) in [
+        ("read_only: mostly", "true or false"),
+        ("cap_drop: [CHOW]", "no such capability"),
+        ("security_opt: ['apparmor:strict']", "no profile"),
+        ("mem_limit: plenty", "expected a size"),
+        ("tmpfs: '/run:size=50%'", "expected a size"),
+    ] {
+        assert!(read(keys).unwrap_err().contains(reason), "{keys}");
+    }
+}
+
+#[test]
+fn no_key_that_protects_a_service_is_ignored() {
+    let by_reason = [
+        ("it concerns Docker's own tools", "logging label* annotations attach develop build"),
+        ("no service has a terminal", "tty stdin_open"),
+        ("the replica starts, watches and stops it", "init stop_grace_period healthcheck"),
+        ("no name leads out of the instance", "dns* extra_hosts"),
+        ("all members must have equal values", "sysctls ulimits"),
+        ("it needs control groups, and only shares the machine out", "cpu* blkio_config oom_*"),
+        ("it only refines `mem_limit`", "mem_reservation mem_swappiness memswap_limit"),
+        ("Docker itself follows it only on some file systems", "storage_opt"),
+        ("its limits of memory and processes are honoured", "deploy"),
+    ];
+    let sorted = |lists: &[&'static str]| {
+        std::collections::BTreeSet::from_iter(lists.iter().flat_map(|list| list.split(' ')))
+    };
+    let explained = sorted(&by_reason.map(|(_reason, keys)| keys));
+    assert_eq!(sorted(&[crate::keys::IGNORED, crate::keys::NOTED]), explained);
 }
 
 #[test]

@@ -2,16 +2,15 @@
 
 use crate::agreed::AgreedValues;
 use quorate_sandbox::{Author, NoticeBoard, SandboxExceptions};
-use quorate_store::{files::FileTimes, states::InheritedFiles};
+use quorate_store::states::InheritedFiles;
 use quorate_types::Index;
 use quorate_version::{
     Behaviour, Mechanism, Profile, Readiness, Version, rules::mechanism::AGREED_HOME,
 };
 use std::{
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
-use tracing::info;
 
 /// Which program to run, and how.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -86,11 +85,6 @@ impl ProgramPlan {
     /// Returns the path at which the program sees its private folder.
     pub(crate) fn seen_home(&self) -> &Path {
         if self.rules().has(Mechanism::Namespaces) { Path::new(AGREED_HOME) } else { &self.home }
-    }
-
-    pub(crate) fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
-        let times = FileTimes::watch(&self.home, start, self.rules().behaviour());
-        times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()
     }
 }
 

@@ -31,8 +31,8 @@ const OLD_EDITION_REASONS: [&str; quorate_version::edition::NEWEST as usize] = [
     "checkpoints can keep a save that was cut short",
     "users of this machine can reach the program, each instance repeats its outside calls, and \
      clients can compute Quorate-Seed",
-    "no service can restart after an exit, `read_only` has no effect, and an image's visitors come \
-     from a private address",
+    "no service can restart after an exit, owners and the keys that protect a service have no \
+     effect, and an image's visitors come from a private address",
 ];
 
 /// Logs a warning if a version that starts has outdated rules.

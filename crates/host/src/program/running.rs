@@ -1,7 +1,9 @@
 //! Starts a program in a fresh folder, waits for its port, and stops it.
 
 mod catch_up;
+mod container;
 mod diagnosis;
+mod file_clock;
 mod further;
 mod health;
 mod idle;
@@ -33,13 +35,14 @@ use crate::{
     agreed::{self, AgreedValues},
     program::confinement::machine,
 };
+use file_clock::FileClock;
 use further::{FurtherImages, Side};
 use mailbox::Mailbox;
 use part::{Part, PreparedPart};
+use quorate_inodes::Table;
 use quorate_sandbox::{GuardMessage, Notice, Stopped};
 use quorate_store::{
-    files::FileTimes,
-    states::create_folder,
+    states::{create_folder, owners},
     versions::{
         MountedTimes, Overlay, UsedFolders,
         image::{further::remove_others, shared},
@@ -94,8 +97,14 @@ impl ProgramPlan {
         store.add_configured_inputs(&self.version)?;
         let inputs = store.prepare_inputs(&self.version)?;
         create_folder(&self.home, (&self.version, self.inherits.as_ref()), self.start_time())?;
+        let load =
+            || owners::load(&self.home, self.start_time()).map_err(FilesError::at(&self.home));
+        let table = rules.behaviour().has_container.then(load).transpose()?;
         machine::check_folder(rules, &self.home)?;
         if let Some(bundle) = &inputs.bundle {
+            if !container::has_enough_memory(bundle) {
+                self.notices.post(Notice::LittleMemory);
+            }
             let program = rules.subnet().program;
             shared::take_over(&self.home, bundle, program.as_deref(), self.start_time())?;
             if let Some(time) = self.start_time().filter(|_| rules.behaviour().dates_mounted_files)
@@ -108,9 +117,10 @@ impl ProgramPlan {
             let used = UsedFolders::of(rules, inputs.bundle.as_ref());
             remove_others(&self.home, &used, self.start_time())?;
         }
-        let parts = Part::all_of(self, inputs);
+        let mut parts = Part::all_of(self, inputs);
+        parts.iter_mut().for_each(|part| part.table.clone_from(&table));
         let images = parts.iter().filter_map(|part| part.image.as_ref());
-        shared::fill_new(&self.home, images, self.start_time())?;
+        shared::fill_new(&self.home, images, self.start_time(), table.as_ref())?;
         Ok(parts)
     }
 
@@ -133,9 +143,18 @@ impl ProgramPlan {
         Ok(parts_of(self)?.iter().filter_map(overlay_of).collect())
     }
 
-    async fn timeline(&self, wiring: &Wiring, health: Health) -> Option<Timeline> {
+    /// The files of a container follow its clock, if their `table` is given.
+    async fn timeline(
+        &self,
+        wiring: &Wiring,
+        health: Health,
+        table: Option<Table>,
+    ) -> Option<Timeline> {
         let timeline = self.rules().has(Mechanism::Timers).then(|| Timeline::of(self, health))?;
-        timeline.lock().await.settler.add_process(wiring.process());
+        let mut timers = timeline.lock().await;
+        timers.settler.add_process(wiring.process());
+        timers.table = table;
+        drop(timers);
         Some(timeline)
     }
 
@@ -198,7 +217,7 @@ struct RunningProgram {
     is_live: bool,
     version_rules: VersionRules,
     /// `None` if the system cannot report which files are written.
-    file_times: Option<FileTimes>,
+    file_times: Option<FileClock>,
     /// `None` without the mechanism `settle`, and if a timeline has it.
     settler: Option<Settler>,
     /// The further images that start once it is ready.
@@ -285,10 +304,11 @@ impl Program {
             let host = host.ok_or_else(|| self.plan.start_error(&"its command has no image"))?;
             parts.push(host.with_one_off(once.words.clone()));
         }
+        let table = parts.first().and_then(|part| part.table.clone());
         // All folders are checked before any process runs.
         let prepare_all = |_plan: &ProgramPlan| parts.into_iter().map(Part::prepare).collect();
         let mut prepared: Vec<PreparedPart> = self.in_background(prepare_all).await?;
-        self.timeline = self.plan.timeline(&self.wiring, self.health.clone()).await;
+        self.timeline = self.plan.timeline(&self.wiring, self.health.clone(), table.clone()).await;
         let restarts = self.plan.restarts_services() && !self.is_worker;
         for image in &mut prepared {
             image.timeline.clone_from(&self.timeline);
@@ -300,7 +320,7 @@ impl Program {
         let earlier = prepared.iter().take_while(|image| image.part.is_further()).count();
         let later = prepared.split_off(prepared.len().min(earlier + 1));
         let mut own = prepared.pop().ok_or_else(|| self.plan.start_error(&"it has no part"))?;
-        let file_times = self.plan.watch_times(self.plan.start_time());
+        let file_times = FileClock::start(&self.plan, table);
         for image in prepared {
             self.further.start(image, &mut self.wiring).await?;
         }
@@ -635,7 +655,10 @@ impl Program {
             of_further = (Stopped::Lost, lost.to_string());
         }
         self.wiring.stop().await;
-        let saved = own_state::save(&self.plan, &self.further, &running.version_rules, time);
+        let dated = file_times.map_or(Ok(()), FileClock::finish);
+        let saved = dated.and_then(|()| {
+            own_state::save(&self.plan, &self.further, &running.version_rules, time)
+        });
         if let Err(error) = saved {
             of_further = (Stopped::Lost, format!("the state cannot be completed: {error}"));
         }

@@ -10,15 +10,38 @@ use quorate_types::{Digest, Index, UnixMillis};
 use rustix::io::{FdFlags, fcntl_setfd};
 use std::{fs, os::unix::fs::MetadataExt as _};
 
-pub(crate) fn an_image_has_its_users_and_owners_and_only_one_capability() {
-    for (edition, shown) in [(5, "SHOWN=2"), (6, "SHOWN=a80425fb")] {
-        let Some(mut image) = TestImage::new("exec users", &["users"]) else { return };
-        image.shell("mkdir root/data/of-root; : >root/etc/key");
-        image.owners = &[("data", "70:71"), ("etc/key", "0:72")];
-        image.config["Env"] = [shown].as_slice().into();
-        image.rules.edition = edition;
+pub(crate) fn an_image_of_edition_5_has_its_users_and_owners_and_only_one_capability() {
+    let Some(mut image) = TestImage::new("exec users", &["users"]) else { return };
+    image.shell("mkdir root/data/of-root; : >root/etc/key");
+    image.owners = &[("data", "70:71"), ("etc/key", "0:72")];
+    image.rules.edition = 5;
+    let output = image.run();
+    assert!(output.ends_with("output:\n(ended with exit status: 0)"), "{output}");
+}
+
+pub(crate) fn a_container_follows_linux_with_and_without_its_library() {
+    for script in ["exec container", "LD_PRELOAD= exec container"] {
+        let Some(mut image) = TestImage::new(script, &["container"]) else { return };
+        image.shell(
+            "cd root; : >etc/key; ln etc/key etc/twin; chmod 640 etc/key
+            cp bin/container bin/raise; chmod 4755 bin/raise",
+        );
+        image.owners = &[("data", "70:71")];
         let output = image.run();
         assert!(output.ends_with("output:\n(ended with exit status: 0)"), "{output}");
+    }
+}
+
+/// `openat` with the library's mark passes the tracer, as an attacker's code could.
+pub(crate) fn the_kernel_closes_an_images_files_to_a_user_that_cannot_become_root() {
+    for (mode, expected) in [("755", "<closed open>"), ("4755", "<open open>")] {
+        let script = "echo own >/data/own && echo own >/tmp/own && exec container unchecked";
+        let Some(mut image) = TestImage::new(script, &["container"]) else { return };
+        image.shell(&format!("cd root; : >etc/key; chmod 600 etc/key; chmod {mode} bin/env"));
+        image.owners = &[("data", "70:71")];
+        image.config["User"] = "70:71".into();
+        let output = image.run();
+        assert!(output.contains(expected), "{output}");
     }
 }
 

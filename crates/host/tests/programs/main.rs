@@ -98,7 +98,9 @@ const TESTS: &[(&str, fn())] = &tests! {
     stops::an_exit_code_fails_the_stop_of_an_image_only_if_that_may_have_been_saving
     stops::in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped
     stops::a_stop_signal_that_can_do_nothing_is_replaced
-    containers::an_image_has_its_users_and_owners_and_only_one_capability
+    containers::an_image_of_edition_5_has_its_users_and_owners_and_only_one_capability
+    containers::a_container_follows_linux_with_and_without_its_library
+    containers::the_kernel_closes_an_images_files_to_a_user_that_cannot_become_root
     containers::an_image_decides_on_its_surroundings_from_edition_4_on
     containers::root_cannot_write_to_the_machine_and_a_checkpoint_keeps_its_closed_file
     containers::the_entrypoint_is_process_1_and_inherits_nothing_of_the_machine
@@ -107,6 +109,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     containers::a_link_leads_data_into_a_volume_and_a_file_guards_a_single_run
     recorded::an_image_of_edition_4_repeats_its_recorded_run_across_a_checkpoint
     recorded::an_image_of_edition_5_repeats_its_recorded_run_across_a_checkpoint
+    recorded::an_image_of_edition_5_sees_its_recorded_files
     runtimes::openssl_makes_equal_keys_that_never_repeat_from_edition_4_on
     runtimes::openssl_agrees_in_an_image_that_overwrites_its_preloads_from_edition_5_on
     clock_file::an_event_loop_moves_no_clock_from_edition_4_on_and_a_spin_still_ends

@@ -36,6 +36,22 @@ pub(crate) fn an_image_of_edition_5_repeats_its_recorded_run_across_a_checkpoint
     check_run(5, include_str!("edition_5.txt"));
 }
 
+pub(crate) fn an_image_of_edition_5_sees_its_recorded_files() {
+    let Some(mut image) = TestImage::new("edition_5_files >/data/notes", &["edition_5_files"])
+    else {
+        return;
+    };
+    image.shell(
+        "cd root; mkdir -m 1777 tmp; mkdir -m 2770 srv; : >srv/tool; ln srv/tool srv/twin
+        chmod 4775 srv/tool; cp -a srv data; touch -d @1700000000 srv srv/* data/srv data/srv/*",
+    );
+    image.rules.edition = 5;
+    image.owners = &[("srv", "70:71"), ("data/srv", "72:73")];
+    image.run();
+    let notes = fs::read_to_string(image.site.path("data/program/work/data/notes")).unwrap();
+    assert!(notes == include_str!("edition_5_files.txt"), "this run differs:\n{notes}");
+}
+
 fn check_run(edition: u8, recorded: &str) {
     let Some(mut image) = TestImage::new("", &["edition_4"]) else { return };
     image.shell(FILES);

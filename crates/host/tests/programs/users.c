@@ -54,7 +54,7 @@ static void check_root(void) {
     struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3};
     struct __user_cap_data_struct sets[2] = {{-1, -1, -1}};
     CHECK(!syscall(SYS_capset, &header, sets) && !syscall(SYS_capget, &header, sets));
-    CHECK(sets[0].permitted == strtoul(getenv("SHOWN"), NULL, 16) && !sets[1].permitted);
+    CHECK(sets[0].permitted == 2 && !sets[1].permitted);
     /* The kernel itself grants only one. */
     char status[4096] = {0};
     CHECK(read(open("/proc/self/status", O_RDONLY), status, sizeof status - 1) > 0);

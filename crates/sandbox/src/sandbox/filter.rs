@@ -97,6 +97,8 @@ pub(super) enum UserCalls {
     Ignored,
     /// The tracer answers some. An error from this filter would take precedence over that.
     Traced,
+    /// It answers all of them.
+    Contained,
 }
 
 /// Compiles the filters for a process that is about to start a program.
@@ -134,6 +136,12 @@ pub(super) fn compile(
         UserCalls::Traced => {
             denials.deny_owners();
             denials.deny_privileges();
+            denials.deny_ipc_owners();
+        }
+        UserCalls::Contained => {
+            denials.deny_ipc_owners();
+            // The first has its arguments where no filter sees them, and not every kernel has the second.
+            denials.deny_all(ENOSYS, &[libc::SYS_openat2, SYS_FCHMODAT2]);
         }
     }
     if fallbacks.truncation {
@@ -233,6 +241,9 @@ impl Denials {
     fn deny_privileges(&mut self) {
         self.deny_all(NO_EFFECT, &[libc::SYS_capset]);
         self.deny(NO_EFFECT, libc::SYS_prctl, [is(0, libc::PR_CAPBSET_DROP)]);
+    }
+
+    fn deny_ipc_owners(&mut self) {
         for (call, command) in [(libc::SYS_shmctl, 1), (libc::SYS_msgctl, 1), (libc::SYS_semctl, 2)]
         {
             self.deny(NO_EFFECT, call, [is(command, libc::IPC_SET)]);
@@ -240,7 +251,7 @@ impl Denials {
     }
 
     fn deny_attributes(&mut self, users: UserCalls) {
-        if users != UserCalls::Traced {
+        if ![UserCalls::Traced, UserCalls::Contained].contains(&users) {
             self.deny_all(
                 EOPNOTSUPP,
                 &[libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr],

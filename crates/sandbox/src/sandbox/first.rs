@@ -25,7 +25,8 @@ pub(super) fn run(job: &GuardedJob, sandbox: &Sandbox) -> io::Result<Infallible>
     setsid()?;
     close_inherited();
     stop_ignoring_signals()?;
-    sandbox.enter(&job.line).map_err(sandbox_error)?;
+    let container = job.traced.as_ref().and_then(|traced| traced.container.as_ref());
+    sandbox.enter(&job.line, container).map_err(sandbox_error)?;
     let _random_devices = job.traced.as_ref().map(tracer::install).transpose()?;
     let mut command = job.prepare_program()?;
     let error = command.exec();

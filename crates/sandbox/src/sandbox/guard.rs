@@ -252,7 +252,7 @@ fn init(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
         mounts::prepare_process_one().map_err(sandbox_error)?;
         exit(run_to_end(ProcessRole::First(job, sandbox).command()?, stop, is_script)? as i32)
     }
-    sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
+    sandbox.iter().try_for_each(|it| it.enter(&job.line, None)).map_err(sandbox_error)?;
     let _random_devices = job.traced.as_ref().map(tracer::install).transpose()?;
     exit(run_to_end(job.prepare_program()?, stop, is_script)? as i32)
 }

@@ -27,7 +27,7 @@ use rustix::{
 };
 use std::{
     env,
-    ffi::{CStr, OsString},
+    ffi::{CStr, CString, OsString},
     fs::{self, File, Permissions},
     io::{self, ErrorKind},
     os::unix::{
@@ -352,6 +352,13 @@ pub(super) fn link(target: &Path, path: &Path) -> io::Result<()> {
 pub(super) fn mount_tmpfs(target: &Path, options: &CStr) -> io::Result<()> {
     fs::create_dir_all(target)?;
     mount("tmpfs", target, "tmpfs", safe_flags(), options).map_err(context("a tmpfs"))
+}
+
+/// Mounts a folder for all users' temporary files, which may have a size.
+pub(super) fn mount_temporary(target: &Path, bytes: Option<u64>) -> io::Result<()> {
+    // By default, the limit on files follows the machine's memory.
+    let limits = bytes.map(|bytes| format!(",size={bytes},nr_inodes={}", 1_024 + bytes / 1_024));
+    mount_tmpfs(target, &CString::new(format!("mode=1777{}", limits.unwrap_or_default()))?)
 }
 
 pub(super) fn safe_flags() -> MountFlags {

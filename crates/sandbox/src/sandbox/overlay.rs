@@ -28,8 +28,8 @@ use rustix::{
     thread::CapabilitySet,
 };
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, Write as _},
+    fs::{self, Permissions},
+    io::{self},
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::Command,
@@ -82,7 +82,7 @@ pub(super) fn enter(
         if has_reaper {
             write_reaper()?;
         }
-        mount_tmpfs(&in_new_root("/dev/shm"), c"mode=1777")?;
+        mounts::mount_temporary(&in_new_root("/dev/shm"), image.shared_bytes)?;
         mounts::mount_devices()?;
         let all = list_mounts(access, &home, image)?;
         services::outermost(&image.mounts)
@@ -191,8 +191,13 @@ fn append_line(path: &str, line: &str) -> io::Result<()> {
     if !found.is_file() {
         return Err(io::Error::other("it is no file in the image"));
     }
-    write!(File::options().append(true).open(&path)?, "\n{line}\n")?;
-    entries::set_time(&path, found.modified()?)
+    let folder = path.parent().unwrap_or(&path);
+    let folder_time = folder.metadata()?.modified()?;
+    let text = [fs::read(&path)?, format!("\n{line}\n").into()].concat();
+    // A file that the overlay has copied could lose its rule of Landlock, but a new one cannot.
+    fs::remove_file(&path).and_then(|()| fs::write(&path, text))?;
+    fs::set_permissions(&path, found.permissions())?;
+    entries::set_time(&path, found.modified()?).and(entries::set_time(folder, folder_time))
 }
 
 fn write_reaper() -> io::Result<()> {

@@ -2,13 +2,15 @@
 //! signal its own processes. On the machine's network, it may not connect to the closed ports or to
 //! other instances.
 
-use super::{SHARED, Sandbox, access::AccessList, kernel::ABI_SOCKETS, mounts::DEVICES};
+use super::{
+    SHARED, Sandbox, access::AccessList, kernel::ABI_SOCKETS, mounts::DEVICES, own_files::OwnFiles,
+};
 use landlock::{
     ABI, Access as _, AccessFs, AccessNet, BitFlags, NetPort, Ruleset, RulesetAttr as _,
     RulesetCreatedAttr as _, RulesetError, Scope, path_beneath_rules,
 };
 use quorate_version::layout;
-use std::{fs, ops::RangeInclusive, path::PathBuf};
+use std::{fs, io, ops::RangeInclusive, path::PathBuf};
 
 /// The newest Landlock ABI that this code supports.
 const ABI_KNOWN: u8 = ABI_SOCKETS;
@@ -24,7 +26,32 @@ const PORT_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 const PORT_RANGE_DEFAULT: RangeInclusive<u16> = 32_768..=60_999;
 
 /// Confines this thread, and every process that it starts.
-pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), RulesetError> {
+pub(super) fn apply(
+    sandbox: &Sandbox,
+    access: &AccessList,
+    own_files: Option<&OwnFiles>,
+) -> io::Result<()> {
+    let mut writable = writable(sandbox);
+    let mut readable = Vec::new();
+    match own_files {
+        Some(own_files) => {
+            writable.extend(own_files.writable.iter().cloned());
+            readable = own_files.readable()?;
+        }
+        // Read-only mounts protect everything there that is not the program's own.
+        None if sandbox.image.is_some() => writable.push("/".into()),
+        None => {}
+    }
+    restrict(sandbox, access, &readable, &writable).map_err(io::Error::other)
+}
+
+/// `in_image` has the paths that its only user may read.
+fn restrict(
+    sandbox: &Sandbox,
+    access: &AccessList,
+    in_image: &[PathBuf],
+    writable: &[PathBuf],
+) -> Result<(), RulesetError> {
     let abi = ABI::from(i32::from(sandbox.kernel.landlock.min(ABI_KNOWN)));
     let all = AccessFs::from_all(abi);
     let mut read = AccessFs::from_read(abi);
@@ -47,7 +74,14 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
         .create()?
         .add_rules(path_beneath_rules(&access.open, read))?
         .add_rules(path_beneath_rules([layout::agreed(sandbox.seen_home())], read))?
-        .add_rules(path_beneath_rules(writable(sandbox), all))?;
+        .add_rules(path_beneath_rules(writable, all))?;
+    if !in_image.is_empty() {
+        // A right of a folder also holds below it, so these cannot spare the closed ones.
+        let everywhere = all & (AccessFs::ReadDir | AccessFs::Refer | AccessFs::ResolveUnix);
+        rules = rules
+            .add_rules(path_beneath_rules(in_image, read))?
+            .add_rules(path_beneath_rules(["/"], everywhere))?;
+    }
     if !network.is_empty() {
         let connect = open_ports(sandbox).map(|port| NetPort::new(port, AccessNet::ConnectTcp));
         // Binding port 0 picks any free port.
@@ -62,9 +96,9 @@ fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
     let mut paths: Vec<_> = DEVICES.iter().chain(&TERMINALS).map(PathBuf::from).collect();
     paths.extend(layout::writable(sandbox.seen_home()));
     if sandbox.image.is_some() {
-        // Read-only mounts protect everything there that is not the program's own.
-        paths.push("/".into());
-    } else if sandbox.kernel.has_mounts() {
+        return paths;
+    }
+    if sandbox.kernel.has_mounts() {
         // In the mount namespace, these are private to the program.
         paths.extend(SHARED.map(PathBuf::from));
     } else {

@@ -35,7 +35,10 @@ pub(super) fn attach(all: &[ServiceMount]) -> io::Result<()> {
     }
     let mut writable = Vec::new();
     for (number, mount) in all.iter().enumerate() {
-        bind(&below(OLD, &mount.source), &staged(number))?;
+        match mount.bytes {
+            Some(bytes) => stage_in_memory(&staged(number), bytes, mount, &all[number + 1..])?,
+            None => bind(&below(OLD, &mount.source), &staged(number))?,
+        }
         mount_change(staged(number), MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
         writable.extend(mount.is_writable.then(|| staged(number)));
     }
@@ -49,6 +52,22 @@ pub(super) fn attach(all: &[ServiceMount]) -> io::Result<()> {
         let target = target.map_err(context(&name))?;
         move_mount(CWD, staged(number), target, "", MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH)
             .map_err(context(&name))?;
+    }
+    Ok(())
+}
+
+/// Mounts a temporary folder with a size, and gives it the mount points of the `later` mounts.
+fn stage_in_memory(
+    folder: &Path,
+    bytes: u64,
+    mount: &ServiceMount,
+    later: &[ServiceMount],
+) -> io::Result<()> {
+    mounts::mount_temporary(folder, Some(bytes))?;
+    for inner in later {
+        if let Ok(path) = inner.target.strip_prefix(&mount.target) {
+            mounts::create_mount_point(&below(OLD, &inner.source), &folder.join(path))?;
+        }
     }
     Ok(())
 }

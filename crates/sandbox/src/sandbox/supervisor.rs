@@ -253,6 +253,8 @@ impl Supervisor {
         let pipe = stdin();
         let readable = PollFlags::POLLIN;
         let of_pipe = if self.is_busy { PollFlags::empty() } else { readable };
+        let until_sample = self.tracer.as_mut().and_then(Tracer::watch_memory);
+        let timeout = timeout.into_iter().chain(until_sample).min();
         let orders = self.tracer.as_mut().and_then(Tracer::prepare_sleep);
         let of_orders = if orders.is_some() { readable } else { PollFlags::empty() };
         let mut sources = [

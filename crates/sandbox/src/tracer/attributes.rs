@@ -13,13 +13,14 @@ pub(super) mod owners;
 use super::{
     Action, AfterCall, SystemCall,
     clock::timespec,
-    identities::{Identities, Identity, short_hash},
+    identities::{Identities, Identity},
     library::{self, Library},
     thread::Thread,
 };
 use crate::messages::TracedProgram;
 use lookup::{outside, plain_metadata, resolve};
 use owners::{Answer, Viewer};
+use quorate_inodes::number_of;
 use quorate_system::files::short;
 use quorate_version::{Behaviour, layout::is_set_time, owners::ImageOwners};
 use rustix::{
@@ -38,13 +39,13 @@ use std::{
 const PATHS_MAX: usize = 100_000;
 
 /// File systems differ in the size that they report for a folder.
-const FOLDER_BYTES: u64 = 4_096;
+pub(super) const FOLDER_BYTES: u64 = 4_096;
 
 /// `st_blocks` counts these units, and a file appears to take whole blocks of eight.
 const UNIT_BYTES: u64 = 512;
 
 /// The minor number of the device that all these files appear to be on.
-const DEVICE: u64 = 0xff;
+pub(super) const DEVICE: u64 = 0xff;
 
 /// The kernel supplies these, and names a file in memory like the last.
 const OUTSIDE_ROOT: [&[u8]; 4] = [b"/dev/", b"/proc/", b"/sys/", b"/memfd:"];
@@ -256,7 +257,7 @@ impl Attributes {
         }
         if self.behaviour.hides_holes {
             let blocks = if stat.answer.is_statx { 6 } else { 8 };
-            words[blocks] = words[size].div_ceil(UNIT_BYTES).next_multiple_of(8);
+            words[blocks] = blocks_of(words[size]);
         }
         match stat.answer.is_statx {
             true => words[17] = DEVICE << 32,
@@ -266,7 +267,7 @@ impl Attributes {
     }
 
     fn identity_by_name(&self, name: &[u8], path: &Path, time: [u64; 2]) -> Identity {
-        Identity { inode: short_hash(name), birth: time, owner: self.owners.of(path) }
+        Identity { inode: number_of(name), birth: time, owner: self.owners.of(path) }
     }
 
     /// Returns the identity of a file in the program's folders, given its real inode number.
@@ -303,13 +304,18 @@ impl Attributes {
             outside(thread, first).symlink_metadata().is_ok_and(|it| it.ino() == real)
         };
         let path = self.paths.remove(&real).filter(|it| is_linked && is_same(it)).unwrap_or(path);
-        let inode = short_hash(&self.name(&path)?);
+        let inode = number_of(&self.name(&path)?);
         if self.paths.len() == PATHS_MAX {
             self.paths.clear();
         }
         self.paths.insert(real, path);
         Some(inode)
     }
+}
+
+/// Returns the `st_blocks` of a file without holes.
+pub(super) fn blocks_of(bytes: u64) -> u64 {
+    bytes.div_ceil(UNIT_BYTES).next_multiple_of(8)
 }
 
 /// Returns the name of a root's file, which stays the same once the file is deleted.

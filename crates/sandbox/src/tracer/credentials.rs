@@ -16,7 +16,7 @@ pub(super) struct Ids {
     pub(super) effective: u32,
     pub(super) saved: u32,
     /// Only `setfsuid` and `setfsgid` show this one.
-    files: u32,
+    pub(super) files: u32,
 }
 
 /// What `setuid`, `setreuid` and `setresuid` ask for, or their like for groups.

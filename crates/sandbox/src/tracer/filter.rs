@@ -2,6 +2,7 @@
 
 use super::{
     clock::{WALL_CLOCKS, logged::MONOTONIC_CLOCKS},
+    container::{FILE_CALLS, FORKING_CALLS, OPTIONS},
     devices::{self, RANDOM, UUID},
     keepers::SAVING_CALLS,
     kills::SENDING_CALLS,
@@ -121,8 +122,8 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     if behaviour.excuses_exit_codes {
         rules.extend(SAVING_CALLS.map(|(call, ..)| (call, Vec::new())));
     }
-    if behaviour.shows_capabilities {
-        rules.insert(libc::SYS_capget, Vec::new());
+    if program.container.is_some() {
+        add_container(&mut rules)?;
     }
     if program.timers.is_some() {
         add_timers(&mut rules)?;
@@ -145,14 +146,21 @@ fn watched_opens(
     [&[libc::O_RDONLY], writes].concat().into_iter().map(has_mode).collect()
 }
 
-/// Lets the library's calls stop only if their first argument lies below or above its mark.
-fn pass_direct_calls(rules: &mut Rules, behaviour: Behaviour) -> Result<(), BackendError> {
+/// Returns the cases in which a call's first argument lies below or above the library's mark.
+fn unmarked() -> Result<[SeccompCondition; 2], BackendError> {
     let lowest = DIRECT << 32;
     let highest = lowest | u64::from(u32::MAX);
+    Ok([
+        SeccompCondition::new(0, Qword, Lt, lowest)?,
+        SeccompCondition::new(0, Qword, Gt, highest)?,
+    ])
+}
+
+/// Lets the library's calls stop only without that mark.
+fn pass_direct_calls(rules: &mut Rules, behaviour: Behaviour) -> Result<(), BackendError> {
     for call in DIRECT_CALLS {
         let mut stopping = Vec::new();
-        for (comparison, bound) in [(Lt, lowest), (Gt, highest)] {
-            let unmarked = SeccompCondition::new(0, Qword, comparison, bound)?;
+        for unmarked in unmarked()? {
             if call != libc::SYS_openat {
                 stopping.push(SeccompRule::new(vec![unmarked])?);
                 continue;
@@ -224,6 +232,37 @@ fn add_users(rules: &mut Rules) -> Result<(), BackendError> {
     rules.insert(libc::SYS_prlimit64, vec![sets_limit]);
     stop_at(rules, libc::SYS_prctl, &[(0, libc::PR_SET_KEEPCAPS)])?;
     stop_at(rules, libc::SYS_getsockopt, &[(1, libc::SOL_SOCKET), (2, libc::SO_PEERCRED)])
+}
+
+fn add_container(rules: &mut Rules) -> Result<(), BackendError> {
+    let calls = [&FILE_CALLS[..], &FORKING_CALLS, &[libc::SYS_capget, libc::SYS_capset]].concat();
+    rules.extend(calls.into_iter().map(|call| (call, Vec::new())));
+    OPTIONS.into_iter().try_for_each(|option| stop_at(rules, libc::SYS_prctl, &[(0, option)]))?;
+    let has_bits = |position, mask: i32, bits: i32| {
+        let mask = MaskedEq(mask.cast_unsigned().into());
+        SeccompCondition::new(position, Dword, mask, bits.cast_unsigned().into())
+    };
+    // The library may mark only a call that reads.
+    let mut opens = Vec::from(unmarked()?.map(|condition| vec![condition]));
+    for flag in [libc::O_WRONLY, libc::O_RDWR, libc::O_CREAT, libc::O_TRUNC] {
+        opens.push(vec![has_bits(2, flag, flag)?]);
+    }
+    rules.insert(
+        libc::SYS_openat,
+        opens.into_iter().map(SeccompRule::new).collect::<Result<_, _>>()?,
+    );
+    for (call, position) in
+        [(libc::SYS_access, 1), (libc::SYS_faccessat, 2), (libc::SYS_faccessat2, 2)]
+    {
+        let asks_for_right = SeccompCondition::new(position, Dword, Ne, 0)?;
+        rules.insert(call, vec![SeccompRule::new(vec![asks_for_right])?]);
+    }
+    let writes_file = vec![
+        has_bits(2, libc::PROT_WRITE, libc::PROT_WRITE)?,
+        has_bits(3, libc::MAP_SHARED | libc::MAP_ANONYMOUS, libc::MAP_SHARED)?,
+    ];
+    rules.insert(libc::SYS_mmap, vec![SeccompRule::new(writes_file)?]);
+    Ok(())
 }
 
 /// Returns the cases of a `futex` call with a timeout, whose bits in `mask` have such a value.

@@ -3,7 +3,7 @@
 //! The number is a hash of the path at which the file was first seen, and of how many files were
 //! seen there before. The real inode number and birth time tell files apart.
 
-use quorate_proof::sha256;
+use quorate_inodes::number_of;
 use quorate_version::{Behaviour, rules::user::Owner};
 use std::{
     collections::{HashMap, VecDeque},
@@ -75,21 +75,15 @@ impl Identities {
             name.strip_suffix(format!("#{} (deleted)", real.ino()).as_bytes()).unwrap_or(name);
         Some(*self.files.entry((real.dev(), real.ino(), real.created().ok()), || {
             self.held.push_back((Instant::now(), file));
-            let count = self.counts.entry(short_hash(name), || 0);
+            let count = self.counts.entry(number_of(name), || 0);
             *count += 1;
             Identity {
-                inode: short_hash(&[name, &count.to_be_bytes()].concat()),
+                inode: number_of(&[name, &count.to_be_bytes()].concat()),
                 birth: time,
                 owner,
             }
         }))
     }
-}
-
-/// Returns a hash of 52 bits, so that JavaScript holds it exactly.
-pub(super) fn short_hash(name: &[u8]) -> u64 {
-    let hash = sha256(name).0;
-    u64::from_be_bytes(std::array::from_fn(|at| hash[at])) >> 12
 }
 
 /// A map that forgets the entries which were not used for long.

@@ -49,7 +49,17 @@ impl Library {
         }
         let dates_python = program.behaviour.dates_python.into();
         let has_own_network = program.behaviour.has_own_network.into();
-        let notes = [0, program.port, program.seen_port, 0, 0, dates_python, has_own_network];
+        let has_container = program.container.is_some().into();
+        let notes = [
+            0,
+            program.port,
+            program.seen_port,
+            0,
+            0,
+            dates_python,
+            has_own_network,
+            has_container,
+        ];
         let notes = notes.map(|word| u64::from(word).to_ne_bytes());
         clock_file.write_all_at(notes.as_flattened(), NOTES_AT).ok()?;
         let name = preload::path(Path::new(AGREED_HOME)).into_os_string().into_encoded_bytes();

@@ -37,9 +37,9 @@ const KEPT_ENTRIES_MAX: usize = 1 << 20;
 const BUFFER_BYTES: usize = 32 << 10;
 
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
-struct Entry {
-    name: Box<[u8]>,
-    inode: u64,
+pub(super) struct Entry {
+    pub(super) name: Box<[u8]>,
+    pub(super) inode: u64,
     kind: u8,
 }
 
@@ -61,15 +61,20 @@ impl Listings {
         Self { sorts_whole_folders, kept: VecDeque::new() }
     }
 
-    pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
+    /// `number` may change the numbers in a listing that was just read.
+    pub(super) fn handle(
+        &mut self,
+        call: &SystemCall,
+        number: impl FnOnce(&mut [Entry]),
+    ) -> Option<Action> {
         if call.number != libc::SYS_getdents64 {
             return None;
         }
-        let served = if self.sorts_whole_folders { self.serve(call) } else { None };
+        let served = if self.sorts_whole_folders { self.serve(call, number) } else { None };
         served.or(Some(Action::Finish(AfterCall::Listing(call.arguments[1]))))
     }
 
-    fn serve(&mut self, call: &SystemCall) -> Option<Action> {
+    fn serve(&mut self, call: &SystemCall, number: impl FnOnce(&mut [Entry])) -> Option<Action> {
         let [descriptor, address, room, ..] = call.arguments;
         let link = call.thread.descriptor(descriptor);
         let open = OpenFolder::of(call.thread, descriptor)?;
@@ -83,7 +88,11 @@ impl Listings {
         let folder = link.metadata().ok().map(|folder| [folder.dev(), folder.ino()])?;
         let entries = match self.take(open.position >> ENTRY_BITS, folder) {
             Some(entries) => entries,
-            None => open.read(&link)?,
+            None => {
+                let mut entries = open.read(&link)?;
+                number(&mut entries);
+                entries
+            }
         };
         let first = open.position as usize & ENTRIES_MAX;
         let number = self.free_number(open.position >> ENTRY_BITS);

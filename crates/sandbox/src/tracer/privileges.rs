@@ -2,7 +2,7 @@
 
 use super::{Action, AfterCall, SystemCall, thread::Thread};
 use rustix::io::Errno;
-use std::{fs, os::unix::fs::FileTypeExt as _, path::Path};
+use std::{fs, path::Path};
 
 /// The calls that set an extended attribute. The sandbox leaves them to the tracer.
 pub(super) const ATTRIBUTE_CALLS: [libc::c_long; 3] =
@@ -16,40 +16,7 @@ pub(super) const TOUCHING_CALLS: [libc::c_long; 4] =
 /// The width of the names in `/proc/PID/limits`.
 const NAME_COLUMNS: usize = 26;
 
-/// The arguments with which a touching call names its file.
-#[derive(Clone, Copy)]
-pub(super) struct Touch {
-    descriptor: u64,
-    /// The address of a path from there, or 0.
-    path: u64,
-}
-
-impl Touch {
-    fn of(call: &SystemCall) -> Self {
-        match (call.number, call.arguments) {
-            (libc::SYS_chmod, [path, ..]) => Self { descriptor: libc::AT_FDCWD as u64, path },
-            (libc::SYS_fchmod, [descriptor, ..]) => Self { descriptor, path: 0 },
-            (_, [descriptor, path, ..]) => Self { descriptor, path },
-        }
-    }
-
-    /// Whether its file is a device, or is named as one.
-    fn is_device(self, thread: Thread) -> bool {
-        let start = match self.descriptor as i32 {
-            libc::AT_FDCWD => thread.entry("cwd"),
-            _ => thread.descriptor(self.descriptor),
-        };
-        let found = match thread.read_path(self.path).filter(|path| *path != Path::new("")) {
-            Some(path) if path.is_absolute() => return path.starts_with("/dev"),
-            Some(path) => start.join(path).symlink_metadata(),
-            None => start.metadata(),
-        };
-        found.is_ok_and(|found| found.file_type().is_char_device())
-    }
-}
-
-/// A service that `is_read_only` must learn that it cannot write, as entrypoints try with `touch`.
-pub(super) fn handle(call: &SystemCall, is_read_only: bool) -> Option<Action> {
+pub(super) fn handle(call: &SystemCall) -> Option<Action> {
     match (call.number, call.arguments) {
         (number, [_, name, ..]) if ATTRIBUTE_CALLS.contains(&number) => {
             // A server that is given a port below 1024 gets a translated one in any case.
@@ -57,9 +24,7 @@ pub(super) fn handle(call: &SystemCall, is_read_only: bool) -> Option<Action> {
             let is_capability = name.as_deref() == Some(Path::new("security.capability"));
             Some(if is_capability { Action::Return(0) } else { Action::fail(Errno::OPNOTSUPP) })
         }
-        (number, _) if TOUCHING_CALLS.contains(&number) => {
-            Some(Action::Finish(AfterCall::Touched(is_read_only.then(|| Touch::of(call)))))
-        }
+        (number, _) if TOUCHING_CALLS.contains(&number) => Some(Action::Finish(AfterCall::Touched)),
         (libc::SYS_setrlimit, [resource, new, ..]) => cap_limit(call.thread, resource, new, 0),
         (libc::SYS_prlimit64, [_, resource, new, old, ..]) => {
             cap_limit(call.thread, resource, new, old)
@@ -69,11 +34,8 @@ pub(super) fn handle(call: &SystemCall, is_read_only: bool) -> Option<Action> {
 }
 
 /// Lets one of the touching calls succeed, if only a read-only mount has refused it.
-pub(super) fn finish_touch(thread: Thread, call: Option<Touch>, result: i64) -> Option<()> {
-    if result != -i64::from(libc::EROFS) || call.is_some_and(|call| !call.is_device(thread)) {
-        return None;
-    }
-    thread.set_result(0)
+pub(super) fn finish_touch(thread: Thread, result: i64) -> Option<()> {
+    if result == -i64::from(libc::EROFS) { thread.set_result(0) } else { None }
 }
 
 /// Lowers the limit at `new` to the real one while the call lasts. It returns the former at `old`.

@@ -230,7 +230,7 @@ impl Processes {
         }
     }
 
-    fn end_all(&mut self, cause: EarlyEnd, reason: &str) {
+    pub(super) fn end_all(&mut self, cause: EarlyEnd, reason: &str) {
         // A fault during a stop has cut a save short.
         let cause = if self.stopping.is_some() { EarlyEnd::Loss } else { cause };
         self.early_end = self.early_end.max(Some(cause));

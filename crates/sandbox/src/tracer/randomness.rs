@@ -1,7 +1,8 @@
 //! The random bytes of a traced program: HMAC-SHA-256 of the request's seed, under the secret that
 //! the instances share. No client can predict them.
 
-use super::{identities::short_hash, thread::Thread};
+use super::thread::Thread;
+use quorate_inodes::number_of;
 use quorate_types::Digest;
 use quorate_version::Behaviour;
 use ring::hmac::{self, HMAC_SHA256, Key};
@@ -61,7 +62,7 @@ impl Streams {
         behaviour: Behaviour,
     ) -> Option<()> {
         let name = if behaviour.seeds_commands {
-            short_hash(&fs::read(thread.entry("comm")).ok()?)
+            number_of(&fs::read(thread.entry("comm")).ok()?)
         } else {
             0
         };
@@ -70,7 +71,7 @@ impl Streams {
 
     /// Draws from the stream for the first draws of the processes with this one's name.
     pub(super) fn draw_first(&mut self, process: Thread, size: usize) -> Option<Vec<u8>> {
-        self.draw(FIRST_STREAMS + short_hash(&fs::read(process.entry("comm")).ok()?), size)
+        self.draw(FIRST_STREAMS + number_of(&fs::read(process.entry("comm")).ok()?), size)
     }
 
     /// Draws from the stream for this size.

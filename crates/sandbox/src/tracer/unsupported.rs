@@ -30,6 +30,10 @@ impl Tracer {
         match *self {}
     }
 
+    pub(super) fn watch_memory(&mut self) -> Option<std::time::Duration> {
+        match *self {}
+    }
+
     pub(super) fn hold_timers(&mut self, _is_held: bool) {}
 
     pub(super) fn serve_order(&mut self) {}

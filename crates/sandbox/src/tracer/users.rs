@@ -1,4 +1,4 @@
-//! Gives an image its users, from edition 4 on.
+//! Gives an image of edition 4 or 5 its users.
 //!
 //! They exist only here. For the kernel, every process keeps the agreed id, so replicas with and
 //! without root are equal. These users therefore protect nothing from each other.
@@ -7,10 +7,11 @@ use super::{
     Action, AfterCall, SystemCall,
     credentials::{Change, Credentials, Ids},
     family::Family,
+    peers::Peers,
     thread::Thread,
 };
 use nix::unistd::Pid;
-use quorate_version::rules::user::{ImageUser, Owner};
+use quorate_version::rules::user::ImageUser;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,6 @@ pub(super) const CHANGING_CALLS: [libc::c_long; 9] = [
 
 /// As in Linux.
 const GROUPS_MAX: u64 = 65_536;
-const PEERS_MAX: usize = 65_536;
 
 pub(super) struct Users {
     first: Credentials,
@@ -49,9 +49,7 @@ pub(super) struct Users {
     recently_changed: BTreeSet<i32>,
     /// Counts from 1, and grows whenever a process may see other owners than before.
     pub(super) changes: u64,
-    /// The ids with which each process last connected or listened, by the id that it sees. They
-    /// outlive the process, and are left out if they are the first ones.
-    peers: BTreeMap<u32, Owner>,
+    pub(super) peers: Peers,
 }
 
 impl Users {
@@ -61,7 +59,7 @@ impl Users {
             changed: BTreeMap::new(),
             recently_changed: BTreeSet::new(),
             changes: 1,
-            peers: BTreeMap::new(),
+            peers: Peers::new(first.ids),
         }
     }
 
@@ -104,19 +102,18 @@ impl Users {
         let result = match (call.number, call.arguments.map(|argument| argument as i32)) {
             (number, _) if READING_CALLS.contains(&number) => read(self.of(thread, family), call),
             (number, _) if CHANGING_CALLS.contains(&number) => {
-                change(self.changing(thread, family)?, call)
+                let credentials = self.changing(thread, family)?;
+                change(credentials, call, credentials.is_privileged())
             }
             (libc::SYS_prctl, [libc::PR_SET_KEEPCAPS, keeps, ..]) => {
                 let credentials = self.changing(thread, family)?;
                 credentials.keeps_rights = keeps != 0 && credentials.is_privileged();
                 return None;
             }
-            // The filter stops for it only if the edition has this answer.
-            (libc::SYS_capget, _) if self.of(thread, family).is_privileged() => {
-                return show_capabilities(call);
-            }
             (libc::SYS_connect | libc::SYS_listen | libc::SYS_socketpair, _) => {
-                return self.note_peer(thread, family).and(None);
+                let ids = self.of(thread, family).effective();
+                let find_process = || Some(Thread(Pid::from_raw(family.process_of(thread)?)));
+                return self.peers.note(ids, find_process).and(None);
             }
             // The filter stops only for `SO_PEERCRED`.
             (libc::SYS_getsockopt, _) => {
@@ -134,62 +131,19 @@ impl Users {
         self.recently_changed.insert(process);
         Some(self.changed.entry(process).or_insert_with(|| self.first.clone()))
     }
-
-    fn note_peer(&mut self, thread: Thread, family: &mut Family) -> Option<()> {
-        let ids = self.of(thread, family).effective();
-        let is_first = ids == self.first.effective();
-        if is_first && self.peers.is_empty() {
-            return None;
-        }
-        let seen = Thread(Pid::from_raw(family.process_of(thread)?)).seen_id()? as u32;
-        self.peers.remove(&seen);
-        if self.peers.len() == PEERS_MAX {
-            self.peers.pop_first();
-        }
-        if !is_first {
-            self.peers.insert(seen, ids);
-        }
-        Some(())
-    }
-
-    /// Edits the `struct ucred` that a call has returned.
-    pub(super) fn show_peer(&self, thread: Thread, address: u64, length_at: u64) -> Option<()> {
-        let process = *read_ids(thread, address, 1).ok()?.first()?;
-        // A peer outside the program has no id here.
-        if process == 0 || read_ids(thread, length_at, 1).ok()? != [12] {
-            return None;
-        }
-        let Owner { user, group } =
-            self.peers.get(&process).copied().unwrap_or(self.first.effective());
-        write_ids(thread, address, &[process, user, group]).ok()
-    }
 }
 
-/// Answers `capget` with Docker's default set. The kernel answers a call that asks for a version.
-fn show_capabilities(call: &SystemCall) -> Option<Action> {
-    const OF_DOCKER: u32 = 0xa804_25fb;
-    const VERSIONS: [u32; 2] = [0x2007_1026, 0x2008_0522];
-    let [header, data, ..] = call.arguments;
-    let version = *read_ids(call.thread, header, 1).ok()?.first()?;
-    if data == 0 || !VERSIONS.contains(&version) {
-        return None;
-    }
-    // These are the effective, the permitted and the inheritable ones, first their low halves.
-    write_ids(call.thread, data, &[OF_DOCKER, OF_DOCKER, 0, 0, 0, 0]).ok()?;
-    Some(Action::Return(0))
-}
-
-fn read_ids(thread: Thread, address: u64, count: usize) -> Result<Vec<u32>, Errno> {
+pub(super) fn read_ids(thread: Thread, address: u64, count: usize) -> Result<Vec<u32>, Errno> {
     let bytes = thread.read(address, 4 * count).ok_or(Errno::FAULT)?;
     Ok(bytes.as_chunks().0.iter().map(|id| u32::from_ne_bytes(*id)).collect())
 }
 
-fn write_ids(thread: Thread, address: u64, ids: &[u32]) -> Result<(), Errno> {
+pub(super) fn write_ids(thread: Thread, address: u64, ids: &[u32]) -> Result<(), Errno> {
     let bytes = Vec::from_iter(ids.iter().flat_map(|id| id.to_ne_bytes()));
     thread.write(address, &bytes).ok_or(Errno::FAULT)
 }
 
-fn read(credentials: &Credentials, call: &SystemCall) -> Result<u64, Errno> {
+pub(super) fn read(credentials: &Credentials, call: &SystemCall) -> Result<u64, Errno> {
     let Credentials { users, groups, further_groups, .. } = credentials;
     let write_all = |ids: &Ids| {
         let mut targets = call.arguments.into_iter().zip([ids.real, ids.effective, ids.saved]);
@@ -215,8 +169,11 @@ fn read(credentials: &Credentials, call: &SystemCall) -> Result<u64, Errno> {
     }
 }
 
-fn change(credentials: &mut Credentials, call: &SystemCall) -> Result<u64, Errno> {
-    let is_privileged = credentials.is_privileged();
+pub(super) fn change(
+    credentials: &mut Credentials,
+    call: &SystemCall,
+    is_privileged: bool,
+) -> Result<u64, Errno> {
     let [first, second, third, ..] = call.arguments.map(|argument| argument as u32);
     let Credentials { users, groups, further_groups, .. } = credentials;
     let (ids, change) = match call.number {

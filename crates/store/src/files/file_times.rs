@@ -79,6 +79,11 @@ impl FileTimes {
         }
     }
 
+    /// Whether it watches as many folders as it can, so that further ones keep their real times.
+    pub fn is_full(&self) -> bool {
+        self.folders.len() >= FOLDERS_MAX
+    }
+
     /// An image's root can write in a folder that a replica without root cannot enter.
     fn even_if_locked<T>(&self, path: &Path, step: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match step() {
@@ -148,7 +153,7 @@ impl FileTimes {
         flags.set(WatchFlags::ATTRIB, self.rules.dates_touched_files);
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
-            if self.folders.len() >= FOLDERS_MAX {
+            if self.is_full() {
                 return;
             }
             let Ok(path) = short(&folder) else { continue };

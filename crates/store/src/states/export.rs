@@ -111,6 +111,7 @@ impl ExportFolder {
     pub fn copy_files_to(&self, to: &Path) -> Result<(), FilesError> {
         let home = self.home();
         files::wait_for_previous(&home)?;
+        super::owners::save(&home, &home).map_err(FilesError::at(&home))?;
         let roots = ROOTS.map(|root| (home.join(root), to.join(root)));
         let overlay_of = |(name, home): (OsString, PathBuf)| {
             (layout::changes(&home), to.join(OVERLAYS).join(name))

@@ -46,7 +46,7 @@ pub(crate) const TIMES_FILE: &str = "times";
 pub const UMASK: u32 = 0o022;
 
 /// A path below the kept state. In byte order, a folder comes before its entries.
-type Name = Vec<u8>;
+pub(super) type Name = Vec<u8>;
 
 #[derive(BorshDeserialize, BorshSerialize, Debug, Eq, PartialEq)]
 enum Kind {
@@ -77,7 +77,7 @@ pub(crate) struct FolderIndex {
     deleted: BTreeSet<Name>,
 }
 
-fn path_of(name: &[u8]) -> &Path {
+pub(super) fn path_of(name: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(name))
 }
 
@@ -95,7 +95,7 @@ fn shipped_mode(metadata: &Metadata) -> u32 {
 }
 
 /// Entries by their names, with their real paths.
-type Listing = BTreeMap<Name, (PathBuf, Metadata)>;
+pub(super) type Listing = BTreeMap<Name, (PathBuf, Metadata)>;
 
 /// Lists a folder under the name `root`, and opens the folders that a program has locked. It does
 /// not enter folders that are local to a replica.
@@ -123,13 +123,13 @@ fn list(folder: &Path, root: &str, behaviour: Behaviour) -> io::Result<Listing> 
     Ok(found)
 }
 
-fn list_roots(folder: &Path, behaviour: Behaviour) -> io::Result<Listing> {
+pub(super) fn list_roots(folder: &Path, behaviour: Behaviour) -> io::Result<Listing> {
     let [work, home] = ROOTS.map(|root| list(&folder.join(root), root, behaviour));
     Ok(work?.into_iter().chain(home?).collect())
 }
 
 /// Lists the entries that belong to the state, and warns if an older edition leaves out data.
-fn list_state(kept: &Path, behaviour: Behaviour) -> io::Result<Listing> {
+pub(super) fn list_state(kept: &Path, behaviour: Behaviour) -> io::Result<Listing> {
     let mut found = list_roots(kept, behaviour)?;
     found.retain(|_, (path, metadata)| !is_pid_file(path, metadata));
     let mut names = found.keys().map(|name| path_of(name));

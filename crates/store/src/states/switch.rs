@@ -6,6 +6,7 @@ use super::{
     folder::FolderIndex,
     kept_layer::KeptLayer,
     manifest::{Form, Manifest, write_manifest},
+    owners,
     packed::BY_FILE_MARK,
     retire::lock_folder,
     stamps::HashCache,
@@ -204,6 +205,7 @@ impl KeptStates {
         if behaviour.hashes_by_file {
             fs::write(kept.join(BY_FILE_MARK), "")?;
         }
+        owners::save(home, kept)?;
         // Without stamps, the files are read.
         let _ = fs::rename(layout::stamps(home), layout::stamps(kept));
         let previous = start.kept.as_ref().map(|it| FolderIndex::read(&it.folder)).transpose()?;

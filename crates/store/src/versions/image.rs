@@ -17,6 +17,7 @@
 //! | `users` | looks up its user |
 //! | `volumes`, `filled` | place the volumes, fill new ones, and record that |
 //! | `adopted` | builds a new volume from what the program had written there |
+//! | `claims` | gives the files that enter a volume their owners |
 //! | `outside` | notices data outside the volumes |
 //! | `changes` | lists the files there |
 //! | `carried` | keeps those that a worker creates at its start |
@@ -25,6 +26,7 @@
 pub(crate) mod adopted;
 pub(crate) mod carried;
 pub mod changes;
+mod claims;
 pub(crate) mod filled;
 pub mod further;
 pub(crate) mod mounted_times;
@@ -42,6 +44,7 @@ pub(crate) use service::ServiceStart;
 
 use super::ProgramVersions;
 use quorate_image::{ImageConfig, placing::place_volumes, process::words_of, users::UserFiles};
+use quorate_inodes::Table;
 use quorate_types::Digest;
 use quorate_version::{
     Bundle, FilesError, Profile,
@@ -66,6 +69,8 @@ pub struct ImageStart {
     pub user: ImageUser,
     /// The file with its owners, from edition 4 on.
     pub owners: PathBuf,
+    /// The file that lists its entries, if it runs as a container.
+    pub listed: Option<PathBuf>,
     /// The variables of that process.
     pub variables: BTreeMap<String, String>,
     /// What that process runs.
@@ -116,12 +121,14 @@ impl ImageStart {
         let image = version.unpacked_root().zip(version.image.as_ref());
         let (unpacked, rules) = image.ok_or("an image is named by 64 hex digits")?;
         let root = store.roots().files(unpacked);
+        let listed = version.behaviour().has_container.then(|| store.roots().list(unpacked));
         let (user, home) = config.user(rules, &root, unpacked.layout)?;
         Ok(Self {
             port: None,
             variables: config.variables(&home),
             user,
             owners: store.roots().owners(unpacked),
+            listed: listed.transpose().map_err(|error| error.to_string())?,
             command: ImageCommand { words: words_of(line)?, stop_signal: config.stop_signal()? },
             folders: ImageFolders {
                 working: Path::new("/").join(&config.process.working_dir),
@@ -132,6 +139,7 @@ impl ImageStart {
                 keeps_libraries: version.behaviour().keeps_libraries,
                 is_used: false,
                 is_read_only: false,
+                shared_bytes: None,
                 hosts: version.further_names(),
                 host_name: rules.name.clone(),
             },
@@ -155,6 +163,7 @@ impl ImageStart {
         home: &Path,
         time: Option<SystemTime>,
         is_deployed: bool,
+        table: Option<&Table>,
     ) -> Result<(), FilesError> {
         // That of a further image is a link, which the replica has made.
         let work = layout::work(home).canonicalize().map_err(FilesError::at(home))?;
@@ -164,7 +173,8 @@ impl ImageStart {
         let is_deployed = is_deployed || record.is_some();
         let filled = record.clone().unwrap_or_default();
         for volume in &self.folders.volumes {
-            volumes::fill(volume, &work, &self.root, time, is_deployed, &filled)?;
+            let copies = volumes::fill(volume, &work, &self.root, time, is_deployed, &filled)?;
+            self.claim(table, &copies).map_err(FilesError::at(&work))?;
         }
         let all = self.folders.volumes.iter().flat_map(Volume::names).cloned().collect();
         if self.records_volumes && record.as_ref() != Some(&all) {

@@ -9,7 +9,7 @@
 use crate::{store_folder::StoreFolder, versions::ProgramVersions};
 use quorate_image::{
     ImageConfig, RootArchive,
-    image::{OWNERS_FILE, files_in},
+    image::{LIST_FILE, OWNERS_FILE, files_in},
     root::store_copy,
 };
 use quorate_system::{entries, files::rename};
@@ -51,6 +51,14 @@ impl StoredRoots<'_> {
     /// Returns the file with an image's owners.
     pub(crate) fn owners(&self, root: UnpackedRoot) -> PathBuf {
         self.folder(&root.name()).join(OWNERS_FILE)
+    }
+
+    /// Returns the file that lists an unpacked image's entries, and writes it if it is missing.
+    pub(crate) fn list(&self, root: UnpackedRoot) -> Result<PathBuf, FilesError> {
+        let path = self.folder(&root.name()).join(LIST_FILE);
+        self.store
+            .create_once(&path, |to| self.archive(root.id).list(root.layout, to))
+            .and(Ok(path))
     }
 
     pub(crate) fn archive(&self, root: RootId) -> RootArchive {

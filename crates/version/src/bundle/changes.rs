@@ -162,7 +162,8 @@ fn compare_services(sides: [&Side<'_>; 2], [old, new]: [&Service; 2]) -> Vec<Str
         ("ports", old.exposed != new.exposed || ports(sides[0]) != ports(sides[1])),
         ("names", old.host_name != new.host_name || old.aliases != new.aliases),
     ];
-    let changed = settings.into_iter().filter(|(_name, differs)| *differs);
+    let settings = settings.into_iter().chain(old.protection.differences(&new.protection));
+    let changed = settings.filter(|(_name, differs)| *differs);
     let settings = Vec::from_iter(changed.map(|(name, _differs)| name));
     let variables = differing(&old.variables, &new.variables);
     let mut lines = Vec::from_iter((!settings.is_empty()).then(|| settings.join(", ")));

@@ -70,6 +70,7 @@ impl Service {
                  ports above 0"
             ));
         }
+        self.protection.check(&self.mounts)?;
         self.mounts.iter().try_for_each(|(target, mount)| mount.check(target))
     }
 }

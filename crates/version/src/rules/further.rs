@@ -189,6 +189,8 @@ impl Profile {
         let program = self.image.as_ref().and_then(|image| image.name.clone());
         let mail = self.mail.as_deref().and_then(MailServer::parse);
         Subnet {
+            networks: Vec::new(),
+            hidden: Vec::new(),
             program,
             further: self.further_names(),
             aliases: Vec::new(),

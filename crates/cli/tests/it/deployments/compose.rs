@@ -11,7 +11,7 @@ use std::fs;
 /// Writes `box.tar`, whose `/media` has a file.
 const SAVE: &str = r#"
     mkdir -p root/bin root/etc root/media root/run root/var saved
-    tools=$(which sh cat chmod mkdir rm sleep stat touch)
+    tools=$(which sh cat chmod chown head id mkdir rm setpriv sleep stat touch)
     cp $tools root/bin; ln -s ../run root/var/run; printf logo >root/media/logo
     cp -L --parents $(ldd $tools | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
     cc -o root/bin/box shell.c; echo 'hosts: files' >root/etc/nsswitch.conf
@@ -226,31 +226,4 @@ fn the_doctor_writes_its_findings_beside_the_file_and_init_applies_them() {
     }
     let members = String::from_iter((0..4).map(|number| format!("m{number}/member.toml ")));
     user.line(&format!("init --name shop.example --dir m0 --member {members}lone.yaml")).exits(0);
-}
-
-#[test]
-fn a_read_only_service_writes_only_to_its_mounts_and_can_still_be_dumped() {
-    let Some(user) = user_with_image() else { return };
-    user.write("dump.sh", "#!/bin/sh\necho >/var/scratch\n");
-    let compose = |read_only: bool| {
-        format!(
-            "services:\n  web: {{x-quorate: {{file: box.tar, dump: dump.sh}}, volumes: [/log], \
-             tmpfs: /run, working_dir: /new/folder, read_only: {read_only}}}"
-        )
-    };
-    user.write("compose.yaml", compose(true));
-    let (fixture, _dev) = Fixture::of_user(user, "compose.yaml");
-    let attempts = "for line in ': >>/media/logo' ': >/var/a' ': >a' 'rm /bin/stat' \
-        'touch /media/logo' 'chmod 777 /media/logo' 'touch /dev/null' 'chmod 666 /dev/null' \
-        ': >/log/a' 'touch /run/a' ': >/dev/shm/a'; \
-        do sh -c \"$line\" 2>/dev/null && printf y || printf n; done; pwd";
-    assert_eq!(fixture.shell(attempts), "nnnnnnyyyyy/new/folder\n");
-
-    fixture.user.write("rules.yaml", "x-quorate: {replace-text: [['^a', b]]}");
-    fixture.deploy_files("compose.yaml rules.yaml --replace-nothing").fails(2, "compose");
-
-    fixture.user.write("compose.yaml", compose(false));
-    let deployed = fixture.deploy_files("compose.yaml").exits(0);
-    assert!(deployed.stdout.contains("web: read_only"), "{deployed:?}");
-    assert_eq!(fixture.shell(attempts), "yyyyyyyyyyy/new/folder\n");
 }

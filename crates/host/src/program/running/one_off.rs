@@ -3,7 +3,9 @@
 //! It has the variables, user, volumes and network of its image, but a sandbox of its own. Its exit
 //! status changes nothing, because every instance gets the same.
 
-use super::{Program, jobs, part::PreparedPart, timeline::Pace, wiring::Wiring};
+use super::{
+    Program, file_clock::FileClock, jobs, part::PreparedPart, timeline::Pace, wiring::Wiring,
+};
 use crate::program::ProgramError;
 use quorate_sandbox::{NOT_CONFINED, Stopped};
 use quorate_system::files::ignore_not_found;
@@ -71,8 +73,9 @@ impl Program {
         let part = own.ok_or_else(|| self.plan.start_error(&"it has no part"))?.with_one_off(words);
         let mut wiring = Wiring::start(&self.plan, &parts).await?;
         let mut prepared = self.in_background(|_plan| part.prepare()).await?;
-        prepared.timeline = self.plan.timeline(&wiring, self.health()).await;
-        let _file_times = self.plan.watch_times(self.plan.start_time());
+        let table = prepared.part.table.clone();
+        prepared.timeline = self.plan.timeline(&wiring, self.health(), table.clone()).await;
+        let _file_times = FileClock::start(&self.plan, table);
         let ended = run_at_pace(0, prepared, &wiring, Pace::Skipping(Duration::MAX)).await;
         wiring.stop().await;
         ended?;

@@ -1,6 +1,7 @@
 //! Prepares and starts one sandbox of a program, with its guard.
 
 use super::{
+    container,
     output::{self, ProgramOutput},
     restarts::Restartable,
     running_part::RunningPart,
@@ -13,6 +14,7 @@ use crate::{
         ProgramError, ProgramPlan, confinement::environment, running::outside::OutsideWrites,
     },
 };
+use quorate_inodes::Table;
 use quorate_sandbox::{
     Author, ClockFile, GuardMessage, GuardedJob, ProcessRole, ProgramPorts, TimerFile, TimerPaths,
     TracedProgram, preload,
@@ -31,6 +33,7 @@ use quorate_types::UnixMillis;
 use quorate_version::{
     DumpRules, DumpScript, FilesError, Mechanism, Profile, RestartPolicy,
     layout::{self, ROOTS},
+    protection::Protection,
     quote_for_shell,
     rules::mechanism::AGREED_PORT,
 };
@@ -59,6 +62,8 @@ pub(super) struct Part {
     pub(super) exposed: Vec<u16>,
     /// Whether its version names those, so that they are no mere documentation.
     pub(super) has_named_ports: bool,
+    /// The table of the whole program's files, if it runs as a container.
+    pub(super) table: Option<Table>,
     /// The folder of the whole program.
     program_home: PathBuf,
     variables: BTreeMap<String, String>,
@@ -95,6 +100,7 @@ impl Part {
             image,
             exposed: Vec::new(),
             has_named_ports: false,
+            table: None,
             program_home: plan.home.clone(),
             variables,
             task: None,
@@ -204,6 +210,10 @@ impl Part {
             image.add_missing_account();
             // A script needs temporary files, and is part of the version.
             image.folders.is_read_only = false;
+            if let Some(service) = &mut image.service {
+                let Protection { networks, mounts, .. } = std::mem::take(&mut service.protection);
+                service.protection = Protection { networks, mounts, ..Protection::default() };
+            }
         }
         Self { task: Some(Task::Script(script, verb)), ..part }
     }
@@ -229,6 +239,7 @@ impl Part {
 
     /// Checks and fills its volumes, and writes the files that it may only read.
     pub(super) fn prepare(mut self) -> Result<PreparedPart, ProgramError> {
+        self.outlast_births()?;
         let plan = &self.plan;
         if self.is_one_off() && self.image.is_some() {
             let state = self.is_further().then(|| further::folder_of(&self.name));
@@ -246,12 +257,16 @@ impl Part {
                 &plan.home,
                 plan.start_time(),
                 last_files != plan.version.files.as_deref(),
+                self.table.as_ref(),
             )?;
         }
         if let Some(worker) = self.worker_files() {
             let time = plan.start_time().unwrap_or_else(SystemTime::now);
             CarriedFiles::read(&self.program_home)
                 .and_then(|carried| worker.restore(&carried, time))
+                .and_then(|()| {
+                    self.table.iter().try_for_each(|it| ImageStart::open_carried(it, &plan.home))
+                })
                 .map_err(FilesError::at(&plan.home))?;
         }
         let task_words = self.task_words();
@@ -275,7 +290,7 @@ impl Part {
                 command.variables.extend(own_command.map(|words| ("QUORATE_COMMAND", words)));
             }
         }
-        command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
+        command.variables.extend(launch::pack(self.own_variables(), &command.variables));
         Ok(PreparedPart { part: self, timeline: None, restartable: None, command })
     }
 
@@ -291,10 +306,29 @@ impl Part {
         }
         let plan = &self.plan;
         files::wait_for_guard(&plan.home)?;
+        self.outlast_births()?;
         self.image.iter_mut().try_for_each(|image| image.prepare_again(&plan.home))?;
         let mut command = plan.load_modules(plan.rules(), "")?;
-        command.variables.extend(launch::pack(self.variables.clone(), &command.variables));
+        command.variables.extend(launch::pack(self.own_variables(), &command.variables));
         Ok(PreparedPart { part: self, timeline: None, restartable: None, command })
+    }
+
+    /// The files that it prepares must not be taken for those that the replica has removed.
+    fn outlast_births(&self) -> Result<(), FilesError> {
+        self.table
+            .iter()
+            .try_for_each(Table::outlast_births)
+            .map_err(FilesError::at(&self.plan.home))
+    }
+
+    fn own_variables(&self) -> BTreeMap<String, String> {
+        let mut variables = self.variables.clone();
+        // A JVM sizes its heap by the limit of its control group, which it lacks here.
+        if let Some(bytes) = self.service().and_then(|service| service.protection.memory_bytes) {
+            let options = variables.entry("JAVA_TOOL_OPTIONS".to_owned()).or_default();
+            *options = format!("{options} -XX:MaxRAM={bytes}").trim_start().to_owned();
+        }
+        variables
     }
 
     /// A script's interpreter is named, because the data folder may forbid executing files.
@@ -371,7 +405,18 @@ impl PreparedPart {
             Some(watch) if is_traced => Some(watch.start(plan)?),
             _ => None,
         };
+        let container = image
+            .map(|image| {
+                container::prepare(
+                    image,
+                    [&self.part.program_home, &plan.home],
+                    self.part.shown_name(),
+                )
+            })
+            .transpose()?
+            .flatten();
         let traced = is_traced.then(|| TracedProgram {
+            container,
             port: real_port,
             seen_port: port,
             spare_ports: claimed.iter().flat_map(ProgramPorts::spares).collect(),
@@ -459,7 +504,10 @@ impl PreparedPart {
             .envs(self.command.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(layout::work(&plan.home))
-            .stdout(writer.try_clone()?)
+            .stdout(match &self.part.table {
+                Some(table) => table.share_writes()?,
+                None => writer.try_clone()?.into(),
+            })
             .stderr(writer);
         if !self.part.is_one_off() {
             output::append(&self.part.log(), "\n(quorate starts this; a replay repeats output)\n");
@@ -531,7 +579,7 @@ impl ProgramPlan {
             behaviour,
             edits_go: rules.has(Mechanism::Go),
             settles: rules.has(Mechanism::Settle),
-            is_read_only: image.is_some_and(|image| image.folders.is_read_only),
+
             stop_signal: image.map_or(libc::SIGTERM, |image| image.command.stop_signal),
             state_folders: image.map(|image| image.folders.of_state()).unwrap_or_default(),
             user: image.map(|image| image.user.clone()).unwrap_or_default(),

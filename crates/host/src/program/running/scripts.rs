@@ -3,7 +3,9 @@
 //! The first built-in scripts compare only the counts of rows. So in a rehearsal, their successors
 //! `note` the data before such a `save`, and `compare` it after the `load`.
 
-use super::{Health, Program, part::Part, timeline::with_timers, wiring::Wiring};
+use super::{
+    Health, Program, file_clock::FileClock, part::Part, timeline::with_timers, wiring::Wiring,
+};
 use crate::program::{ProgramError, ProgramPlan, ScriptFailure};
 use quorate_sandbox::{Author, NOT_CONFINED, Stopped};
 use quorate_store::{
@@ -108,8 +110,8 @@ impl Program {
         // A service's host name has to resolve.
         let named = if part.service().is_some() { std::slice::from_ref(part) } else { &[] };
         let mut wiring = Wiring::start(&self.plan, named).await?;
-        let file_times = self.plan.watch_times(self.plan.start_time());
-        let timeline = self.plan.timeline(&wiring, Health::default()).await;
+        let file_times = FileClock::start(&self.plan, part.table.clone());
+        let timeline = self.plan.timeline(&wiring, Health::default(), None).await;
         prepared.timeline.clone_from(&timeline);
         let mut running = prepared.start(wiring.of_part(part, false)?, false).await?;
         let ended = timeout(limit, with_timers(timeline, || true, running.guard.wait()));

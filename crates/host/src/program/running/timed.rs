@@ -71,6 +71,8 @@ impl Program {
             self.tell_tracers(GuardMessage::Begin(derive(seed, "timers"), time)).await;
         }
         let mut file_times = self.running.as_mut().and_then(|running| running.file_times.as_mut());
+        // The timers date a container's files themselves.
+        file_times.take_if(|_clock| timers.table.is_some());
         let date_files = |time| {
             if let Some(file_times) = &mut file_times {
                 file_times.begin_request(time);
@@ -94,7 +96,10 @@ impl Program {
         self.catch_up(&timeline, time, seed).await;
         let was_running = self.try_wait().is_none();
         self.tell_tracers(GuardMessage::Begin(seed, time)).await;
-        timeline.lock().await.pass(STOP_TIME).await;
+        let mut timers = timeline.lock().await;
+        // Otherwise files could be newer than the clock of the next start.
+        timers.table = None;
+        timers.pass(STOP_TIME).await;
         self.blame_timers(was_running);
     }
 

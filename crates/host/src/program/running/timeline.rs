@@ -36,7 +36,7 @@
 //! - **Before a stop.** The clock moves to the switch's time as to a request's. Then all timers of
 //!   5 s fire.
 //! - **Files.** Before a request, they get the whole milliseconds of the clock. Otherwise they keep
-//!   the last such time.
+//!   the last such time. Those of a container always follow it, until a stop begins.
 //! - **Randomness.** Before a request, timers draw from the SHA-256 of
 //!   `quorate-timers/1 timers SEED`. At a stop, SEED is that of `quorate-timers/1 stop TIME SEED`,
 //!   with the last request's.
@@ -47,11 +47,13 @@
 
 use super::{
     catch_up::{CatchUp, LEAD, next_step},
+    file_clock,
     health::Health,
     running_part::RunningPart,
     settling::{Settler, pause_after},
 };
 use crate::program::ProgramPlan;
+use quorate_inodes::Table;
 use quorate_replica::ticks::ProgramClock;
 use quorate_sandbox::{
     ClockFile, LoggedTime, Notice, REQUEST_STEP, STEADY_OFFSET, TimerFile, TimerOrder, TimerReport,
@@ -130,6 +132,7 @@ impl Timeline {
             time: LoggedTime { now: start + lead + STEADY_OFFSET, of_files: start, start },
             guards: Vec::new(),
             settler: Settler::new(plan.notices.clone(), health),
+            table: None,
             last_rest: None,
             behaviour: plan.behaviour(),
         })))
@@ -215,6 +218,8 @@ pub(super) struct Timers {
     /// In the order of their start.
     guards: Vec<TimedGuard>,
     pub(super) settler: Settler,
+    /// The table of a container's files, for as long as their time follows the clock.
+    pub(super) table: Option<Table>,
     /// When a timer last fired because the program rested while it was awaited.
     last_rest: Option<Instant>,
     behaviour: Behaviour,
@@ -384,6 +389,12 @@ impl Timers {
     }
 
     fn move_to(&mut self, time: Duration) {
+        let whole = |time: Duration| Duration::from_millis(time.as_millis() as u64);
+        if let Some(table) = &self.table
+            && whole(time) > whole(self.time.now)
+        {
+            file_clock::move_clock(table, Some(whole(time).into()));
+        }
         self.time.now = self.time.now.max(time);
         for guard in &mut self.guards {
             // The files' pages exist already, so these writes cannot lack room.

@@ -110,6 +110,7 @@ impl Wiring {
             let mut subnet = plan.rules().subnet();
             for service in parts.iter().filter_map(Part::service) {
                 subnet.add_aliases(&service.name, &service.aliases);
+                subnet.join(&service.name, &service.protection.networks);
             }
             let mail_file = subnet.mail.as_ref().map(|_server| MailFile::create(&plan.home));
             wiring.mail_file = mail_file.transpose().map_err(|error| plan.start_error(&error))?;

@@ -47,7 +47,8 @@ pub(in crate::sandbox) fn run(
         NetworkPlan::Shared { .. } => Subnet::default(),
     };
     let sink = mail_file.map(|file| MailSink::new(file, subnet.behaviour));
-    let mut names = NameServer::new(subnet);
+    let mut names =
+        Vec::from_iter(subnet.positions().map(|it| NameServer::new(subnet.seen_from(it))));
     let channel = stdin();
     let servers = Vec::from_iter(network.images.iter().flat_map(|image| &image.name_server));
     let listeners = Vec::from_iter(network.images.iter().flat_map(|image| &image.mail_listeners));
@@ -56,7 +57,7 @@ pub(in crate::sandbox) fn run(
     let mut sources = Vec::from_iter(sources.map(|source| PollFd::new(source, PollFlags::POLLIN)));
     loop {
         while poll(&mut sources, PollTimeout::NONE) == Err(nix::Error::EINTR) {}
-        servers.iter().for_each(|socket| names.serve_one(socket));
+        servers.iter().zip(&mut names).for_each(|(socket, names)| names.serve_one(socket));
         if let Some(sink) = &sink {
             for (position, image) in network.images.iter().enumerate() {
                 image.mail_listeners.iter().try_for_each(|it| sink.accept_one(it, position > 0))?;

@@ -102,7 +102,7 @@ impl Inside {
     pub fn place(&self, position: Position) -> io::Result<NetworkPlace> {
         let (descriptor, _source) = self.namespace(position).ok_or(io::ErrorKind::NotFound)?;
         let own = match &self.plan {
-            NetworkPlan::Own(subnet) => Some((subnet.clone(), position)),
+            NetworkPlan::Own(subnet) => Some((subnet.seen_from(position), position)),
             NetworkPlan::Shared { .. } => None,
         };
         Ok(NetworkPlace { holder: self.holder, descriptor: *descriptor, own })

@@ -71,10 +71,15 @@ impl Namespaces {
         let hub = Hub::create()?;
         let mut images = Vec::new();
         for position in subnet.positions().rev() {
+            let subnet = subnet.seen_from(position);
             let mut image = Namespace::enter_new()?;
             fix_settings()?;
             hub.attach(&image, position)?;
-            for other in subnet.positions().filter(|other| *other != position) {
+            if !subnet.hidden.is_empty() {
+                // A socket that is bound to its device sends without a route. This drops what it sends.
+                set(&format!("ipv4/conf/{DEVICE}/rp_filter"), "1")?;
+            }
+            for other in subnet.reachable().filter(|other| *other != position) {
                 let index = position.device_index();
                 image.links.add_neighbour(index, other.address(), other.hardware_address())?;
             }

@@ -27,8 +27,8 @@ impl Viewer {
 /// Where a call returns a `struct stat` or a `struct statx`.
 #[derive(Clone, Copy)]
 pub(in crate::tracer) struct Answer {
-    pub(super) address: u64,
-    pub(super) is_statx: bool,
+    pub(in crate::tracer) address: u64,
+    pub(in crate::tracer) is_statx: bool,
 }
 
 impl Answer {

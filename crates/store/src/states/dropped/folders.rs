@@ -2,7 +2,7 @@
 
 use crate::{
     files::{is_same, local::may_be_local},
-    states::folder::FolderIndex,
+    states::{folder::FolderIndex, owners::OWNERS_FILE},
     versions::image::FILLED_FILE,
 };
 use quorate_version::layout::{self, ROOTS};
@@ -103,7 +103,8 @@ impl<F: Fn(&Path) -> bool> Iterator for Walk<F> {
             };
             let name = parent.join(entry.file_name());
             match entry.file_type() {
-                _ if self.top == ROOTS[0] && name == Path::new(FILLED_FILE) => {}
+                _ if self.top == ROOTS[0]
+                    && [FILLED_FILE, OWNERS_FILE].map(Path::new).contains(&&*name) => {}
                 _ if may_be_local(&Path::new(self.top).join(&name)) => {}
                 Ok(kind) if kind.is_dir() && (self.enters)(&name) => self.pending.push(name),
                 Ok(kind) if kind.is_file() || kind.is_symlink() => return Some(name),

@@ -4,12 +4,15 @@
 //! `work`, so no link is followed in either. Files are copied, because the overlay has given them
 //! attributes that a fetched state would lack.
 
-use super::{ImageStart, changes::is_opaque, filled, further, shared, volumes::create_folder};
+use super::{
+    ImageStart, changes::is_opaque, claims::Copied, filled, further, shared, volumes::create_folder,
+};
 use crate::{
     files::{self, copy_entry_with, copying::Holes},
     versions::ProgramVersions,
 };
 use quorate_image::placing::place_volume;
+use quorate_inodes::Table;
 use quorate_system::{
     entries,
     files::{ignore_not_found, short},
@@ -121,6 +124,7 @@ pub(super) struct Adoption<'a> {
     /// The `work` of the whole program, and that of this image below it.
     work: PathBuf,
     own: PathBuf,
+    home: PathBuf,
     time: SystemTime,
 }
 
@@ -130,7 +134,14 @@ impl<'a> Adoption<'a> {
             "" => (home.to_owned(), PathBuf::new()),
             _ => (layout::further(home).join(name), further::folder_of(name)),
         };
-        Self { image, changes: layout::changes(&private), work: layout::work(home), own, time }
+        Self {
+            image,
+            changes: layout::changes(&private),
+            work: layout::work(home),
+            own,
+            home: home.to_owned(),
+            time,
+        }
     }
 
     /// Adopts the new ones among the next version's `volumes`. Returns their paths in the image.
@@ -177,7 +188,7 @@ impl<'a> Adoption<'a> {
             if entries.iter().any(|(_name, entry)| entry.is_written() && !entry.about.is_dir())
                 && create_folder(&self.work, &folder, Some(self.time))? == Some(true)
             {
-                self.copy(&entries, &self.work.join(folder))?;
+                self.copy(&entries, &target, &self.work.join(folder))?;
                 adopted.push(target);
             }
         }
@@ -206,7 +217,7 @@ impl<'a> Adoption<'a> {
             None => false,
         };
         if is_vacant {
-            self.copy(&entries, &self.work.join(name))?;
+            self.copy(&entries, &volume.target, &self.work.join(name))?;
         }
         Ok(is_vacant)
     }
@@ -237,10 +248,13 @@ impl<'a> Adoption<'a> {
         Ok(entries)
     }
 
-    /// Copies these into a folder that holds at most the way to other volumes.
-    fn copy(&self, entries: &[(PathBuf, Entry)], folder: &Path) -> io::Result<()> {
+    /// Copies these from `target` into a folder that holds at most the way to other volumes.
+    fn copy(&self, entries: &[(PathBuf, Entry)], target: &Path, folder: &Path) -> io::Result<()> {
         let mut copies = BTreeMap::<u64, PathBuf>::new();
         let mut created = Vec::new();
+        let mut seen = Vec::new();
+        let table = Table::left_in(&self.home)?;
+        table.iter().try_for_each(Table::outlast_births)?;
         for (name, entry) in entries {
             let to = folder.join(name);
             let kind = entry.about.file_type();
@@ -261,10 +275,15 @@ impl<'a> Adoption<'a> {
                 copy_entry_with(&entry.path, &to, Holes::Keep)?;
                 copies.extend(inode.map(|inode| (inode, to.clone())));
             }
+            let from = Path::new("/").iter().chain(target).chain(name).collect();
+            seen.push(Copied { from, to: to.clone() });
             created.push((to, entry));
         }
         // A folder may be locked, and each new entry changes its time.
-        created.iter().rev().try_for_each(|(copy, entry)| self.finish(copy, entry))
+        created.iter().rev().try_for_each(|(copy, entry)| self.finish(copy, entry))?;
+        let Some(table) = table else { return Ok(()) };
+        entries::restore_folder_permissions(folder);
+        self.image.claim_seen(&table, &self.changes, &seen)
     }
 
     /// The times in an overlay differ between members.

@@ -39,6 +39,7 @@ impl ImageStart {
             let own =
                 layout::private(&home.canonicalize()?).join("mounts").join(number.to_string());
             own.parent().map_or(Ok(()), fs::create_dir_all)?;
+            let settings = service.protection.mounts.get(&placed.path).copied().unwrap_or_default();
             let (source, is_writable) = match &placed.mount {
                 Mount::Volume { name, writable, .. } => {
                     let work = layout::work(&program_home.canonicalize()?);
@@ -47,6 +48,10 @@ impl ImageStart {
                 Mount::Files(position) => {
                     let key = MountedTimes::key_of(&service.name, &placed.path);
                     write_tree(&service.bundle.contents().files[*position], &own, &times, &key)?;
+                    // The table has the whole mode, but the kernel must be able to execute the file.
+                    if settings.mode.is_some_and(|mode| mode & 0o111 != 0) {
+                        fs::set_permissions(&own, Permissions::from_mode(0o755))?;
+                    }
                     (own, false)
                 }
                 Mount::Temporary => {
@@ -63,7 +68,14 @@ impl ImageStart {
             let is_nested = outer.is_some();
             let volume = placed.mount.volume().map(image_parts::folder_of);
             let target = placed.target.clone();
-            prepared.push(ServiceMount { source, target, is_writable, is_nested, volume });
+            prepared.push(ServiceMount {
+                source,
+                target,
+                is_writable,
+                is_nested,
+                volume,
+                bytes: settings.bytes,
+            });
             io::Result::Ok(())
         };
         for (number, placed) in service.mounts.iter().enumerate() {

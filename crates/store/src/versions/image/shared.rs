@@ -8,6 +8,7 @@ use super::{
     ImageStart, further,
     volumes::{create_folder, is_real_folder},
 };
+use quorate_inodes::Table;
 use quorate_system::entries;
 use quorate_version::{
     Bundle, FilesError, Mount,
@@ -107,8 +108,9 @@ pub fn fill_new<'a>(
     home: &Path,
     images: impl Iterator<Item = &'a ImageStart>,
     time: Option<SystemTime>,
+    table: Option<&Table>,
 ) -> Result<(), FilesError> {
-    let work = layout::work(home);
+    let work = layout::work(home).canonicalize().map_err(FilesError::at(home))?;
     let mut unfilled = BTreeSet::new();
     for image in images {
         for placed in image.service.iter().flat_map(|service| &service.mounts) {
@@ -123,7 +125,9 @@ pub fn fill_new<'a>(
             if *fills && unfilled.contains(name) && is_real_folder(&image.root, &placed.target) {
                 let initial = image.root.join(&placed.target);
                 let volume = Volume { name: folder, target: PathBuf::new(), inner: Vec::new() };
-                super::volumes::copy_missing(&volume, &initial, &work, &volume.name)
+                let mut copies = Vec::new();
+                super::volumes::copy_missing(&volume, &initial, &work, &volume.name, &mut copies)
+                    .and_then(|()| image.claim(table, &copies))
                     .map_err(&to_error)?;
                 if has_entries(&initial) {
                     unfilled.remove(name);

@@ -51,6 +51,7 @@ fn a_start_follows_the_configuration() {
         "working": "/srv", "volumes": volumes,
         "holds_further": false, "hosts": [], "host_name": null, "account": null, "mounts": [],
         "keeps_libraries": rules.edition >= 5, "is_used": false, "is_read_only": false,
+        "shared_bytes": null,
     });
     assert_eq!(json!(start.folders), folders);
 }
@@ -200,6 +201,7 @@ fn check_filling(edition: u8) {
             home,
             None,
             is_deployed,
+            None,
         )
     };
     let path = |name: &str| quorate_version::layout::work(home).join(name);

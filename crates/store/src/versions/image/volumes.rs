@@ -4,6 +4,7 @@
 //! program controls `work`. A link there would make the next start mount the machine's files, so
 //! each component must be a real folder. No process of the program runs between check and mount.
 
+use super::claims::Copied;
 use crate::files::copy_entry;
 use quorate_system::entries;
 use quorate_version::{FilesError, image_parts::Volume};
@@ -25,13 +26,18 @@ pub(super) fn fill(
     time: Option<SystemTime>,
     is_deployed: bool,
     filled: &BTreeSet<PathBuf>,
-) -> Result<(), FilesError> {
-    let copy = |name: &Path| {
+) -> Result<Vec<Copied>, FilesError> {
+    let mut copies = Vec::new();
+    let mut copy = |name: &Path| {
         let initial =
             root.join(&volume.target).join(name.strip_prefix(&volume.name).unwrap_or(name));
-        if initial.is_dir() { copy_missing(volume, &initial, work, name) } else { Ok(()) }
+        if initial.is_dir() {
+            copy_missing(volume, &initial, work, name, &mut copies)
+        } else {
+            Ok(())
+        }
     };
-    let fill = || {
+    let mut fill = || {
         let Some(is_new) = create_folder(work, &volume.name, time)? else {
             let reason = "a volume must be a folder, but its path has a link or a file";
             return Err(io::Error::other(reason));
@@ -52,7 +58,7 @@ pub(super) fn fill(
         }
         Ok(())
     };
-    fill().map_err(FilesError::at(&work.join(&volume.name)))
+    fill().map_err(FilesError::at(&work.join(&volume.name))).and(Ok(copies))
 }
 
 /// Whether a folder holds nothing but the way to inner volumes.
@@ -78,6 +84,7 @@ pub(super) fn copy_missing(
     from: &Path,
     work: &Path,
     name: &Path,
+    copies: &mut Vec<Copied>,
 ) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -87,7 +94,7 @@ pub(super) fn copy_missing(
         let exists = copy.symlink_metadata().is_ok();
         if original.is_dir() && !(exists && volume.inner.contains(&name)) {
             fs::create_dir_all(&copy)?;
-            copy_missing(volume, &entry.path(), work, &name)?;
+            copy_missing(volume, &entry.path(), work, &name, copies)?;
         } else if !exists {
             if original.file_type().is_fifo() {
                 entries::make_pipe(&copy)?;
@@ -96,11 +103,13 @@ pub(super) fn copy_missing(
                 copy_entry(&entry.path(), &copy)?;
             }
             entries::set_exact_time(&copy, (original.mtime(), 0))?;
+            copies.push(Copied { from: entry.path(), to: copy });
         }
     }
     let original = from.metadata()?;
     let copy = work.join(name);
     fs::set_permissions(&copy, original.permissions())?;
+    copies.push(Copied { from: from.to_owned(), to: copy.clone() });
     entries::set_exact_time(&copy, (original.mtime(), 0))
 }
 

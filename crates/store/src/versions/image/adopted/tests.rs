@@ -40,7 +40,7 @@ impl Stopped {
         let start = ImageStart::of_program(&store, &rules, r#"["serve"]"#, None).unwrap().unwrap();
         let home = tempfile::tempdir().unwrap();
         files::recreate(home.path(), None, None).unwrap();
-        start.fill_volumes(home.path(), None, false).unwrap();
+        start.fill_volumes(home.path(), None, false, None).unwrap();
         let changes = quorate_version::layout::changes(home.path());
         fs::create_dir_all(changes.join("srv/shop/db")).unwrap();
         let mut shell = std::process::Command::new("sh");
