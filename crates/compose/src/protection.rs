@@ -12,6 +12,7 @@ pub(crate) fn read([top, service]: [&Item<'_>; 2]) -> Protection {
     let limits = service.get("deploy").and_then(|deploy| deploy.get("resources")?.get("limits"));
     limits.iter().for_each(|limits| limits.check_keys("cpus memory pids"));
     let limit = |own, of_deploy| service.get(own).or_else(|| limits.as_ref()?.get(of_deploy));
+    let options = Vec::from_iter(service.items_of("security_opt").iter().filter_map(read_option));
     Protection {
         capabilities: read_capabilities(service),
         groups: service
@@ -20,8 +21,7 @@ pub(crate) fn read([top, service]: [&Item<'_>; 2]) -> Protection {
             .flat_map(Item::text)
             .map(str::to_owned)
             .collect(),
-        no_new_privileges: service.items_of("security_opt").iter().filter_map(read_option).last()
-            == Some(true),
+        no_new_privileges: options.last() == Some(&true),
         networks: read_networks(top, service),
         processes: limit("pids_limit", "pids").and_then(|item| read_count(&item)),
         memory_bytes: limit("mem_limit", "memory").and_then(|item| read_size(&item, item.text()?)),

@@ -228,15 +228,22 @@ impl Tree {
         let mut linked = BTreeMap::new();
         let mut all = Vec::new();
         for (path, node) in &self.nodes {
+            // A container's runtime supplies these two, whatever the image says.
+            let supplied = match path.to_str() {
+                Some("") => Some(0o755),
+                Some("etc/resolv.conf") => Some(0o644),
+                _ => None,
+            };
             let (kind, mode) = match node.kind {
                 Kind::Folder => (FileType::Directory, node.mode),
                 Kind::File { .. } | Kind::Generated(_) => (FileType::RegularFile, node.mode),
                 Kind::Link(_) => (FileType::Symlink, 0o777),
                 Kind::Pipe => (FileType::Fifo, node.mode),
             };
-            let mode = kind.as_raw_mode() | mode & 0o7777;
+            let mode = kind.as_raw_mode() | supplied.unwrap_or(mode) & 0o7777;
+            let owner = if supplied.is_some() { Owner::default() } else { node.owner };
             let mut file = ListedFile {
-                rights: Rights { owner: Some(node.owner), mode, capabilities: node.capabilities },
+                rights: Rights { owner: Some(owner), mode, capabilities: node.capabilities },
                 number: number_of(Path::new("/").join(path).as_os_str().as_encoded_bytes()),
                 time: Nanos::of(node.time, 0),
             };

@@ -12,7 +12,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `table` | locks the rows, and keeps the time of written files |
+//! | `table` | locks the rows, and dates those of written files |
 //! | `writes` | learns from the kernel which open files were written |
 //! | `slots` | stores entries by their keys, in a file |
 //! | `overlay` | finds the row of a file outside the volumes |

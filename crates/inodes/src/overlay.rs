@@ -9,7 +9,7 @@ use crate::{
     table::Locked,
 };
 use quorate_version::rules::user::Owner;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use std::{
     ffi::OsStr,
     io,
@@ -23,6 +23,8 @@ pub struct Overlay {
     changes: OwnedFd,
     /// The key of that folder.
     own: FileKey,
+    /// The real time at which it was opened.
+    opened: Nanos,
     /// The image's entries.
     pub listed: ImageFiles,
 }
@@ -31,11 +33,29 @@ impl Overlay {
     /// Opens the folder with what the image has written.
     pub fn open(changes: &Path, listed: ImageFiles) -> io::Result<Self> {
         let changes = rustix::fs::open(changes, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        Ok(Self { own: RealFile::at(&changes, "")?.key(), changes, listed })
+        Ok(Self {
+            own: RealFile::at(&changes, "")?.key(),
+            opened: Nanos::of_kernel(),
+            changes,
+            listed,
+        })
     }
 
     fn key_of(&self, entry: &ListedFile) -> FileKey {
         FileKey { device: NO_DEVICE | self.own.spread(), inode: entry.number, birth: Nanos(0) }
+    }
+
+    /// Returns what the changes have at a path, unless that leads through a link. A program can put
+    /// one there at any moment, which this process would follow on the machine.
+    fn changed_at(&self, path: &Path, real: &RealFile) -> Option<RealFile> {
+        let found = RealFile::at(&self.changes, path).ok()?;
+        if found.key() == (FileKey { device: self.own.device, ..real.key() }) {
+            return Some(found);
+        }
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let file = openat2(&self.changes, Path::new(".").join(path), flags, Mode::empty(), inside);
+        RealFile::at(file.ok()?, "").ok().filter(|found| found.kind() == real.kind())
     }
 
     /// Returns the key for a file's next row, and its present row. `path` is absolute, as the
@@ -53,8 +73,7 @@ impl Overlay {
         let mut changed = None;
         if let Ok(relative) = path.strip_prefix("/") {
             listed = listed_at(relative);
-            changed = RealFile::at(&self.changes, relative).ok();
-            changed = changed.filter(|changed| changed.kind() == real.kind());
+            changed = self.changed_at(relative, real);
         }
         let own_key = match (changed, listed) {
             (Some(changed), _) => Some(changed.key()),
@@ -75,9 +94,10 @@ impl Overlay {
             }
         }
         // The sandbox creates mount points and files of `/etc`, which a container's root owns.
+        // A later file lacks a row only until its creator's call has ended.
         let supplied = || {
             let mut row = Row::of_supplied(real, bytes, table.start());
-            row.rights.owner = Some(Owner::default());
+            row.rights.owner = (real.key().birth <= self.opened).then(Owner::default);
             row
         };
         Ok((key, listed.map_or_else(supplied, ListedFile::row)))

@@ -3,6 +3,7 @@
 use crate::rights::Rights;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
+use quorate_system::clock::since_epoch;
 use quorate_version::{layout::is_set_time, rules::user::Owner};
 use rustix::{
     fs::{AtFlags, FileType, Statx, StatxFlags, StatxTimestamp, makedev, statx},
@@ -11,6 +12,7 @@ use rustix::{
 };
 use std::{
     os::fd::AsFd,
+    sync::LazyLock,
     time::{Duration, SystemTime},
 };
 
@@ -108,7 +110,15 @@ impl RealFile {
     pub fn at(folder: impl AsFd, path: impl Arg) -> rustix::io::Result<Self> {
         let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
         let fields = StatxFlags::BASIC_STATS | StatxFlags::BTIME | StatxFlags::MNT_ID;
-        statx(folder, path, flags, fields).map(Self)
+        let mut found = statx(folder, path, flags, fields)?;
+        // An older tmpfs has no births, and a new one repeats the numbers of the last. Only one
+        // process sees each.
+        if found.stx_mask & StatxFlags::BTIME.bits() == 0 {
+            static FIRST_USE: LazyLock<Duration> = LazyLock::new(since_epoch);
+            found.stx_btime.tv_sec = FIRST_USE.as_secs().cast_signed();
+            found.stx_btime.tv_nsec = FIRST_USE.subsec_nanos();
+        }
+        Ok(Self(found))
     }
 
     /// Returns its key, unless it was examined through an overlay.
@@ -151,6 +161,8 @@ pub struct Row {
     pub is_mapped: bool,
     /// While it is open for writing, the number of its watch. Only the table changes it.
     pub watch: Option<i32>,
+    /// The first gap in the reports of writes in which it may have been written. Likewise.
+    pub doubted_since: Option<u32>,
 }
 
 impl Row {
@@ -167,6 +179,7 @@ impl Row {
             is_gone: false,
             is_mapped: false,
             watch: None,
+            doubted_since: None,
         }
     }
 
@@ -185,6 +198,7 @@ impl Row {
     pub fn touch(&mut self, time: Nanos) {
         self.modified = time;
         self.changed = time;
+        self.doubted_since = None;
     }
 
     /// Whether a write may change its times without a stop.

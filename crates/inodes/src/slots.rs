@@ -4,7 +4,7 @@ use crate::row::FileKey;
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
-const SLOT_BYTES: usize = 112;
+const SLOT_BYTES: usize = 128;
 const CAPACITY_MIN: u64 = 1 << 10;
 
 /// How many slots one read gets.

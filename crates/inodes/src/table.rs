@@ -9,10 +9,12 @@
 //! rows that hash to it, and the first holds the last at which a folder was closed to somebody. So
 //! a program's library may repeat an answer for as long as two words are not newer than that.
 
+mod watches;
+
 use crate::{
     row::{FileKey, Nanos, RealFile, Row},
     slots::Slots,
-    writes::{Event, Writes},
+    writes::Writes,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_system::{clock::since_epoch, entries::remove_written};
@@ -30,6 +32,9 @@ use std::{
 const HEADER_BYTES: usize = 128;
 const WORDS: u64 = 1_024;
 
+const NO_BIRTHS: &str = "from edition 6 on, an image needs a file system that stores when each file \
+    was created, such as ext4, XFS or Btrfs";
+
 /// No kernel's clock for files is coarser than this, in milliseconds.
 const TICK_MS_MAX: usize = 20;
 
@@ -44,6 +49,10 @@ struct Header {
     folders: u64,
     /// The latest real birth of a file with a row.
     youngest: Nanos,
+    /// The real time at which the clock has last moved.
+    moved: Nanos,
+    /// How often reports of writes were lost.
+    gaps: u32,
 }
 
 #[derive(Debug)]
@@ -76,6 +85,7 @@ impl Table {
         fs::write(Self::changes_in(home), [0; 8 * WORDS as usize])?;
         fs::write(layout::inodes(home).join("table"), [0; HEADER_BYTES])?;
         let table = Self::open(home, Some(Writes::create()?))?;
+        table.0.rows.metadata()?.created().map_err(|_unknown| io::Error::other(NO_BIRTHS))?;
         let header = Header {
             slots: Slots::create(&table.0.rows)?,
             time: start,
@@ -83,6 +93,8 @@ impl Table {
             serial: 0,
             folders: 0,
             youngest: Nanos(0),
+            moved: Nanos::of_kernel(),
+            gaps: 0,
         };
         table.0.rows.write_all_at(&borsh::to_vec(&header)?, 0).and(Ok(table))
     }
@@ -133,6 +145,7 @@ impl Table {
         let moved = self.with(|table| {
             table.date_writes()?;
             table.header.time = time;
+            table.header.moved = Nanos::of_kernel();
             Ok(())
         });
         // Even a full disk allows this.
@@ -159,20 +172,6 @@ pub struct Locked<'a> {
     is_current: bool,
 }
 
-/// A file that is open for writing.
-#[derive(BorshDeserialize, BorshSerialize)]
-struct Watch {
-    file: FileKey,
-    /// The kernel merges equal events, so this can stay too high. The watch then ends with the file.
-    opens: u32,
-}
-
-const WATCHES: u64 = u64::MAX;
-
-fn key_of_watch(number: i32) -> FileKey {
-    FileKey { device: WATCHES, inode: number.cast_unsigned().into(), birth: Nanos(0) }
-}
-
 impl Locked<'_> {
     /// Returns the time of the files that are written now.
     pub fn time(&self) -> Nanos {
@@ -192,7 +191,8 @@ impl Locked<'_> {
     /// Returns the row of a file, if it has one.
     pub fn row(&mut self, key: FileKey, real: &RealFile) -> io::Result<Option<Row>> {
         // A new file can have the key of one that has just gone.
-        Ok(self.any_row(key)?.filter(|row| !row.is_gone || !real.is_linked()))
+        let row = self.any_row(key)?.filter(|row| !row.is_gone || !real.is_linked());
+        row.map(|row| self.settle_doubt(row, real)).transpose()
     }
 
     /// Returns the row with this key, even if its file is gone.
@@ -254,61 +254,6 @@ impl Locked<'_> {
         self.header.folders += 1;
         if was_closed { self.announce(0) } else { Ok(()) }
     }
-
-    /// Stores the row of a file that was just opened for writing, and that this path leads to.
-    pub fn watch(&mut self, key: FileKey, mut row: Row, path: &Path) -> io::Result<()> {
-        // Otherwise the end of an earlier watch could count for this one.
-        self.date_writes()?;
-        let number = self.files.writes.as_ref().ok_or(io::ErrorKind::NotFound)?.watch(path)?;
-        let earlier: Option<Watch> =
-            self.header.slots.get(&self.files.rows, key_of_watch(number))?;
-        let watch = Watch { file: key, opens: earlier.map_or(1, |it| it.opens.saturating_add(1)) };
-        self.header.slots.put(&self.files.rows, key_of_watch(number), &watch)?;
-        row.watch = Some(number);
-        self.put(key, &row)
-    }
-
-    /// Gives the present time to the files that were written since the last call.
-    fn date_writes(&mut self) -> io::Result<()> {
-        if std::mem::replace(&mut self.is_current, true) {
-            return Ok(());
-        }
-        let Some(writes) = &self.files.writes else { return Ok(()) };
-        let (mut events, is_complete) = writes.take()?;
-        if !is_complete {
-            let keys = self.header.slots.keys(&self.files.rows)?.into_iter();
-            for watch in keys.filter(|key| key.device == WATCHES) {
-                events.entry(watch.inode as i32).or_default().is_written = true;
-            }
-        }
-        events.into_iter().try_for_each(|(number, event)| self.on_event(writes, number, event))
-    }
-
-    fn on_event(&mut self, writes: &Writes, number: i32, event: Event) -> io::Result<()> {
-        let rows = &self.files.rows;
-        let own_key = key_of_watch(number);
-        let Some(mut watch) = self.header.slots.get::<Watch>(rows, own_key)? else { return Ok(()) };
-        watch.opens = watch.opens.saturating_sub(event.closes);
-        let has_ended = watch.opens == 0 || event.is_removed;
-        if has_ended {
-            writes.unwatch(number);
-            self.header.slots.remove(rows, own_key)?;
-        } else if event.closes > 0 {
-            self.header.slots.put(rows, own_key, &watch)?;
-        }
-        let Some(former) = self.any_row(watch.file)?.filter(|row| row.watch == Some(number)) else {
-            return Ok(());
-        };
-        let mut row = former;
-        if event.is_written || event.closes > 0 && row.is_mapped {
-            row.touch(self.time());
-        }
-        if has_ended {
-            row.watch = None;
-            row.is_mapped = false;
-        }
-        if row == former { Ok(()) } else { self.put(watch.file, &row) }
-    }
 }
 
 #[cfg(test)]
@@ -338,7 +283,7 @@ mod tests {
             let watch = |table: &mut Locked<'_>| {
                 let new = Row::of_supplied(&real, name.as_bytes(), table.time());
                 let row = table.row(real.key(), &real)?.unwrap_or(new);
-                table.watch(real.key(), row, &path)
+                table.watch((real.key(), row), &path, |_number| !row.is_watched())
             };
             self.tracer.with(watch).and(Ok(file)).unwrap()
         }
@@ -386,16 +331,27 @@ mod tests {
     }
 
     #[test]
+    fn a_tracer_ends_a_watch_whose_closes_the_kernel_has_merged() {
+        let fixture = Fixture::new();
+        drop([fixture.open("log"), fixture.open("log")]);
+        let number = fixture.row("log").watch.unwrap();
+        assert_eq!(fixture.tracer.with(|table| table.may_be_idle(number)).unwrap(), Some(true));
+        fixture.tracer.with(|table| table.release(number)).unwrap();
+        assert!(!fixture.row("log").is_watched());
+    }
+
+    #[test]
     fn no_write_is_missed_when_the_kernels_queue_overflows() {
         let fixture = Fixture::new();
-        let mut files = ["one", "two", "late"].map(|name| fixture.open(name));
+        let mut files = ["one", "two", "late", "idle"].map(|name| fixture.open(name));
+        sleep(Duration::from_millis(TICK_MS_MAX as u64));
         fixture.move_clock(2);
         for turn in 0..40_000 {
             files[turn % 2].write_all(b".").unwrap();
         }
         files[2].write_all(b".").unwrap();
         fixture.move_clock(3);
-        assert_eq!(fixture.row("late").modified, Nanos(2));
+        assert_eq!(["late", "idle"].map(|name| fixture.row(name).modified), [Nanos(2), Nanos(1)]);
     }
 
     #[test]

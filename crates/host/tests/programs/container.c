@@ -4,7 +4,9 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <netinet/in.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -92,7 +94,7 @@ static void check_user(void) {
     CHECK(!mkdir("/tmp/outer", 0755) && !close(creat("/tmp/outer/file", 0644)));
     CHECK(!close(creat("/tmp/plain", 0644)) && !symlink("/tmp/outer/file", "/tmp/link") && can_read("/etc/moved"));
     CHECK(!setresuid(7, 7, 0) && !can_read("/etc/moved"));
-    CHECK(can_read("/tmp/link") && can_read("/tmp/plain"));
+    CHECK(can_read("/tmp/link") && can_read("/tmp/plain") && can_read("/etc/resolv.conf"));
     CHECK(succeeds(close_file) && !can_read("/tmp/plain") && can_read("/tmp/link"));
     CHECK(succeeds(close_folder) && !can_read("/tmp/link") && !can_read("/proc/self/root/tmp/outer/file"));
     CHECK(creat("/etc/new", 0644) < 0 && errno == EACCES && unlink("/tmp/plain") && errno == EPERM);
@@ -125,7 +127,30 @@ static const char *try_unchecked(const char *path) {
     return syscall(SYS_openat, 0x71756f72L << 32, path, O_RDONLY) < 0 ? "closed" : "open";
 }
 
+static void stop(int number) { _exit(0); }
+
+static void serve_in_jail(void) {
+    struct sockaddr_in address = {AF_INET, htons(80)};
+    int listener = socket(AF_INET, SOCK_STREAM, 0);
+    signal(SIGTERM, stop);
+    CHECK(!chroot("/data") && !bind(listener, (void *)&address, sizeof address) && !listen(listener, 9));
+    for (;;) close(accept(listener, 0, 0));
+}
+
+/* Neither worker may be refused because the other has only just created the file. */
+static void check_race(void) {
+    char name[32];
+    CHECK(!setuid(7));
+    int status, other = fork();
+    for (int turn = 0; turn < 500; turn++) {
+        sprintf(name, "/tmp/race-%d", turn);
+        CHECK(!close(open(name, O_CREAT | O_WRONLY, 0644)));
+    }
+    CHECK(!other || (wait(&status) > 0 && !status));
+}
+
 int main(int count, char **words) {
+    if (count > 1 && !strcmp(words[1], "jailed")) serve_in_jail();
     if (count > 1 && !strcmp(words[1], "unchecked")) {
         return printf("<%s %s>\n", try_unchecked("/etc/key"), try_unchecked("/etc/passwd")), 0;
     }
@@ -137,5 +162,5 @@ int main(int count, char **words) {
     for (int at = 0; at < 3; at++) check_folder(folders[at]);
     check_image();
     CHECK(succeeds(check_user) && succeeds(check_threads) && succeeds(rise) && succeeds(stay));
-    CHECK(succeeds(confine));
+    CHECK(succeeds(confine) && succeeds(check_race));
 }

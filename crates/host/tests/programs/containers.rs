@@ -24,12 +24,18 @@ pub(crate) fn a_container_follows_linux_with_and_without_its_library() {
         let Some(mut image) = TestImage::new(script, &["container"]) else { return };
         image.shell(
             "cd root; : >etc/key; ln etc/key etc/twin; chmod 640 etc/key
-            cp bin/container bin/raise; chmod 4755 bin/raise",
+            cp bin/container bin/raise; chmod 4755 bin/raise; : >etc/resolv.conf; chmod 700 . etc/resolv.conf",
         );
         image.owners = &[("data", "70:71")];
         let output = image.run();
         assert!(output.ends_with("output:\n(ended with exit status: 0)"), "{output}");
     }
+}
+
+pub(crate) fn process_1_may_end_a_stop_in_another_root() {
+    let script = "exec container jailed";
+    let Some(image) = TestImage::new(script, &["container"]) else { return };
+    assert_eq!(checkpoint(image.plan()), Ok(()));
 }
 
 /// `openat` with the library's mark passes the tracer, as an attacker's code could.

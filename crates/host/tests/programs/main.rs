@@ -99,6 +99,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     stops::in_an_image_a_helper_does_not_notice_that_its_parent_has_stopped
     stops::a_stop_signal_that_can_do_nothing_is_replaced
     containers::an_image_of_edition_5_has_its_users_and_owners_and_only_one_capability
+    containers::process_1_may_end_a_stop_in_another_root
     containers::a_container_follows_linux_with_and_without_its_library
     containers::the_kernel_closes_an_images_files_to_a_user_that_cannot_become_root
     containers::an_image_decides_on_its_surroundings_from_edition_4_on

@@ -142,6 +142,9 @@ pub(super) fn compile(
             denials.deny_ipc_owners();
             // The first has its arguments where no filter sees them, and not every kernel has the second.
             denials.deny_all(ENOSYS, &[libc::SYS_openat2, SYS_FCHMODAT2]);
+            // A listener would get calls before the tracer, and could let a set-user-ID bit pass.
+            let listener = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER as i32;
+            denials.deny(ENOSYS, libc::SYS_seccomp, [masked(1, listener, listener)]);
         }
     }
     if fallbacks.truncation {

@@ -16,7 +16,7 @@ use crate::tracer;
 use landlock::{
     ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,
 };
-use quorate_version::{Behaviour, subnet::Subnet};
+use quorate_version::Behaviour;
 use rustix::{process::Signal, thread::CapabilitySet};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -230,7 +230,7 @@ impl Probe {
                 Namespaces::create(&NetworkPlan::Shared { maps_user }).and(Ok(String::new()))
             }
             Self::Network => {
-                Namespaces::create(&NetworkPlan::Own(Subnet::default())).and(Ok(String::new()))
+                Namespaces::create(&NetworkPlan::Own(Box::default())).and(Ok(String::new()))
             }
             Self::Mounts { pids } => mounts::enter(&mut AccessList::of_system()?, None, None, pids)
                 .map(|()| String::new()),

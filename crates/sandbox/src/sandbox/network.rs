@@ -45,7 +45,7 @@ use std::{
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum NetworkPlan {
     /// One namespace for each image, and a name server.
-    Own(Subnet),
+    Own(Box<Subnet>),
     /// One namespace for all images, in which a rehearsal runs an older edition.
     Shared {
         /// Whether it runs as the agreed user.

@@ -15,6 +15,7 @@
 //! | `paths`, `nodes` | resolve a path as a thread does, and find a file's row |
 //! | `checks` | refuses such a call, answers it, or says what it will change |
 //! | `changes` | changes the rows once the kernel has run it |
+//! | `history` | numbers new files, and drops what the table keeps for closed ones |
 //! | `answers` | writes the results of `stat`, and the library's receipts |
 //! | `forks`, `memory` | limit the processes and their memory |
 //!
@@ -33,20 +34,22 @@
 //! - **A missing file.** `stat`, `access` and a reading `open` report it even in a closed folder.
 //!   `access` with `F_OK`, and `readlink`, check nothing.
 //! - **A set-user-ID bit.** It ends when a user without `CAP_FSETID` opens the file for writing.
-//! - **`openat2` and `fchmodat2`:** They fail with `ENOSYS`.
+//! - **An interpreter.** Only the file that names it is checked.
+//! - **`openat2`, `fchmodat2`, and a seccomp filter with a listener.** They fail with `ENOSYS`.
 
 mod answers;
 mod calls;
 mod changes;
 mod checks;
 mod forks;
+mod history;
 mod memory;
 mod nodes;
 mod paths;
 mod privileges;
 mod users;
 
-pub(super) use calls::FILE_CALLS;
+pub(super) use calls::{FILE_CALLS, position_of_mode};
 pub(super) use changes::PendingChange;
 pub(super) use forks::FORKING_CALLS;
 pub(super) use users::OPTIONS;
@@ -61,9 +64,10 @@ use crate::{
     notices::{Notice, Notices},
 };
 use calls::FileCall;
-use changes::{Change, Changes, History};
+use changes::{Change, Changes};
 use checks::Checks;
 use forks::Forks;
+use history::History;
 use memory::{Excess, Memory};
 use nodes::{Nodes, Refusal};
 use paths::{Walker, Ways};
@@ -248,7 +252,7 @@ impl Container {
         };
         // No real file gets these bits, whatever the path turns out to name.
         let mut arguments = call.arguments;
-        if let Some(position) = calls::position_of_mode(call) {
+        if let Some(position) = position_of_mode(call) {
             arguments[position] &= !u64::from(SET_USER | SET_GROUP);
         }
         let original = (arguments != call.arguments).then_some((call.number, call.arguments));

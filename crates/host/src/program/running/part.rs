@@ -16,8 +16,8 @@ use crate::{
 };
 use quorate_inodes::Table;
 use quorate_sandbox::{
-    Author, ClockFile, GuardMessage, GuardedJob, ProcessRole, ProgramPorts, TimerFile, TimerPaths,
-    TracedProgram, preload,
+    Author, ClockFile, ContainerPlan, GuardMessage, GuardedJob, ProcessRole, ProgramPorts,
+    TimerFile, TimerPaths, TracedProgram, preload,
     sandbox::{self, launch, stop::restore_stop_signal},
 };
 use quorate_store::{
@@ -321,6 +321,11 @@ impl Part {
             .map_err(FilesError::at(&self.plan.home))
     }
 
+    fn container(&self) -> io::Result<Option<ContainerPlan>> {
+        let Some(image) = &self.image else { return Ok(None) };
+        container::prepare(image, [&self.program_home, &self.plan.home], self.shown_name())
+    }
+
     fn own_variables(&self) -> BTreeMap<String, String> {
         let mut variables = self.variables.clone();
         // A JVM sizes its heap by the limit of its control group, which it lacks here.
@@ -405,16 +410,7 @@ impl PreparedPart {
             Some(watch) if is_traced => Some(watch.start(plan)?),
             _ => None,
         };
-        let container = image
-            .map(|image| {
-                container::prepare(
-                    image,
-                    [&self.part.program_home, &plan.home],
-                    self.part.shown_name(),
-                )
-            })
-            .transpose()?
-            .flatten();
+        let container = self.part.container()?;
         let traced = is_traced.then(|| TracedProgram {
             container,
             port: real_port,

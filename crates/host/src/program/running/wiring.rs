@@ -114,7 +114,7 @@ impl Wiring {
             }
             let mail_file = subnet.mail.as_ref().map(|_server| MailFile::create(&plan.home));
             wiring.mail_file = mail_file.transpose().map_err(|error| plan.start_error(&error))?;
-            let network = NetworkPlan::Own(subnet.clone());
+            let network = NetworkPlan::Own(subnet.clone().into());
             wiring.holder = Some(Holder::start(plan, network, wiring.mail_file.as_ref()).await?);
             machine::note_own_network();
             wiring.images_by_port = parts.iter().flat_map(Part::named_ports).collect();

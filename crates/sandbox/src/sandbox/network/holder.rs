@@ -43,7 +43,7 @@ pub(in crate::sandbox) fn run(
     };
     report(&network)?;
     let subnet = match plan {
-        NetworkPlan::Own(subnet) => subnet,
+        NetworkPlan::Own(subnet) => *subnet,
         NetworkPlan::Shared { .. } => Subnet::default(),
     };
     let sink = mail_file.map(|file| MailSink::new(file, subnet.behaviour));

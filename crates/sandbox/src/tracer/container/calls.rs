@@ -84,7 +84,7 @@ pub(super) enum FileCall {
 }
 
 /// Returns which argument is the mode of a file, if one is.
-pub(super) fn position_of_mode(call: &SystemCall) -> Option<usize> {
+pub(in crate::tracer) fn position_of_mode(call: &SystemCall) -> Option<usize> {
     let creates = |flags: u64| flags as i32 & (O_CREAT | O_TMPFILE & !libc::O_DIRECTORY) != 0;
     match call.number {
         libc::SYS_chmod | libc::SYS_fchmod | libc::SYS_creat | libc::SYS_mknod => Some(1),

@@ -2,20 +2,13 @@
 
 use super::{
     calls::NewTime,
+    history::History,
     nodes::{Described, Node, Refusal},
     paths::Walker,
 };
-use crate::{descendants::ids_in, tracer::family::Family};
-use quorate_inodes::{FileKey, Locked, Nanos, Rights, Row, SET_GROUP, SET_USER, number_of};
+use quorate_inodes::{Locked, Rights, Row, SET_GROUP, SET_USER};
 use rustix::fs::FileType;
-use std::{
-    collections::{HashMap, HashSet},
-    fs, io,
-    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
-};
-
-/// So many rows of deleted files wait, at least, before those are forgotten that nobody has open.
-const GONE_MIN: usize = 4_096;
+use std::{io, os::unix::ffi::OsStrExt as _};
 
 /// A name in a folder.
 pub(super) struct Place {
@@ -56,59 +49,6 @@ pub(in crate::tracer) struct PendingChange {
     pub(super) change: Change,
     /// The call's number and arguments, if the tracer has changed those.
     pub(super) original: Option<(libc::c_long, [u64; 6])>,
-}
-
-/// What one service remembers of its own changes.
-pub(super) struct History {
-    service: Vec<u8>,
-    /// How often each path has got a number at this time.
-    counts: (Nanos, HashMap<u64, u64>),
-    /// The files that it has deleted, and how many of them were still open at the last look.
-    gone: HashSet<FileKey>,
-    open_count: usize,
-}
-
-impl History {
-    pub(super) fn new(service: &str) -> Self {
-        Self {
-            service: service.into(),
-            counts: Default::default(),
-            gone: HashSet::new(),
-            open_count: 0,
-        }
-    }
-
-    fn next_number(&mut self, path: &[u8], time: Nanos) -> u64 {
-        if self.counts.0 != time {
-            self.counts = (time, HashMap::new());
-        }
-        let count = self.counts.1.entry(number_of(path)).or_default();
-        *count += 1;
-        number_of(&[&self.service, path, &time.0.to_be_bytes(), &count.to_be_bytes()].concat())
-    }
-
-    /// Keeps the table from growing with every temporary file.
-    pub(super) fn forget_closed(
-        &mut self,
-        table: &mut Locked<'_>,
-        family: &Family,
-    ) -> io::Result<()> {
-        if self.gone.len() < GONE_MIN + 2 * self.open_count {
-            return Ok(());
-        }
-        let mut open = HashSet::new();
-        for process in family.members.keys() {
-            for descriptor in ids_in(&format!("/proc/{process}/fd")) {
-                let file = fs::metadata(format!("/proc/{process}/fd/{descriptor}"));
-                open.extend(file.map(|file| file.ino()));
-            }
-        }
-        self.gone
-            .extract_if(|key| !open.contains(&key.inode))
-            .try_for_each(|key| table.forget(key))?;
-        self.open_count = self.gone.len();
-        Ok(())
-    }
 }
 
 /// Gives a file other rights.
@@ -222,11 +162,13 @@ impl Changes<'_, '_> {
         let rights = self.walker.actor.create(&place.folder.row.rights, mode);
         let mut row = Row::new(rights, self.number_at(place), now);
         row.is_examined = false;
+        // Another thread may have opened it already.
+        row.watch = stored.and_then(|stored| stored.watch);
         if is_linked {
             self.update(&place.folder, |row| row.touch(now))?;
         } else {
             row.is_gone = true;
-            self.history.gone.insert(key);
+            self.history.on_gone(key);
         }
         Ok(Described { node: node.clone(), key, row })
     }
@@ -257,7 +199,8 @@ impl Changes<'_, '_> {
             file.row.touch(self.walker.table.time());
         }
         if writes {
-            return Ok(self.walker.table.watch(file.key, file.row, &node.link())?);
+            let hold = |number| self.history.on_watch(number, node.real.0.stx_ino);
+            return Ok(self.walker.table.watch((file.key, file.row), &node.link(), hold)?);
         }
         Ok(self.walker.table.put(file.key, &file.row)?)
     }
@@ -278,7 +221,9 @@ impl Changes<'_, '_> {
             let changed = self.walker.table.time();
             let is_gone = file.node.is_folder() || !file.node.refreshed()?.real.is_linked();
             self.update(file, |row| *row = Row { changed, is_gone, ..*row })?;
-            self.history.gone.extend(is_gone.then_some(file.key));
+            if is_gone {
+                self.history.on_gone(file.key);
+            }
         }
         self.on_moved(file)
     }

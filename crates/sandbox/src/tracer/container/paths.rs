@@ -54,9 +54,11 @@ pub(super) struct Target {
 pub(super) struct Ways {
     /// They hold while the table has this count for its folders.
     generation: u64,
-    /// The key has the places of the first and the last folder, and the path between those.
-    known: HashMap<([(u64, u64); 2], Vec<u8>), Vec<Rights>>,
+    known: HashMap<Way, Vec<Rights>>,
 }
+
+/// The places of a first and a last folder, and the path between those.
+type Way = ([(u64, u64); 2], Vec<u8>);
 
 /// What one look-up has passed so far.
 #[derive(Default)]
