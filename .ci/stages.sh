@@ -100,7 +100,8 @@ TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/packs.py bench/programs/data
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/network.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide
-    tests/compose tests/mail/postfix.py
+    tests/compose tests/mail/postfix.py tests/suites/image.py tests/suites/run.py
+    tests/suites/inside.py
     tests/dumps bench/mail.py bench/programs/mailer.py bench/users.py bench/interfaces.py
     bench/programs/pages.py bench/operations.py bench/programs/journal.py
     crates/cli/testdata/stored/write-outbox.py crates/cli/testdata/stored/write-image.py
@@ -454,6 +455,15 @@ stage_postfix() {
     [ -x /usr/sbin/postfix ] || DEBIAN_FRONTEND=noninteractive install_package postfix ssl-cert ||
         skipped "Postfix cannot be installed"
     python3 -B tests/mail/postfix.py "$BUILT/debug/quorate" 9700
+}
+
+# Compares an image's sandbox with a native run, by other people's test suites.
+stage_suites() {
+    [ "$(id -u)" = 0 ] || skipped "it needs the superuser"
+    { command -v go && command -v javac; } > /dev/null || skipped "it needs go and javac"
+    { command -v mmdebstrap > /dev/null && [ -e /usr/include/sys/acl.h ]; } ||
+        install_package mmdebstrap libacl1-dev || skipped "mmdebstrap cannot be installed"
+    cargo xtask suites
 }
 
 has_postgres() {

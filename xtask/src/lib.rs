@@ -12,6 +12,7 @@ mod model;
 mod musl;
 mod situations;
 mod slow;
+mod suites;
 
 use serde_json::Value;
 use std::{
@@ -23,6 +24,7 @@ use std::{
 const HELP: &str = "\
 cargo xtask slow [CARGO TEST OPTIONS]   run the slow tests, by default those of the whole workspace
 cargo xtask situations [--help]         restart, kill and pause real processes, in every mode
+cargo xtask suites [PATTERN] [--help]   compare an image's sandbox with a native run
 cargo xtask model                       check the model of PBFT, with and without seeded bugs
 cargo xtask campaign --hours H [--seeds N] [--engine E]
         [--mix small,kill,fuzz,model, or mixes of `quorate sim swarm`]
@@ -46,6 +48,7 @@ pub fn run() -> ExitCode {
     match task.as_str() {
         "slow" => exit_code(task, slow::run(arguments)),
         "situations" => situations::run(arguments),
+        "suites" => exit_code(task, suites::run(arguments)),
         "model" => exit_code(task, model::run()),
         "musl" => musl::run(),
         "dist" => exit_code(task, dist::run(arguments)),

@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
-const ALLOWED: [(&str, &[&str]); 28] = [
+const ALLOWED: [(&str, &[&str]); 29] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -24,14 +24,15 @@ const ALLOWED: [(&str, &[&str]); 28] = [
     ("rollup", &["replica", "service", "proof", "crypto"]),
     ("session", &["client", "proof", "system"]),
     ("version", &["system", "proof", "crypto"]),
-    ("image", &["version", "system", "proof"]),
-    ("sandbox", &["version", "system", "proof"]),
-    ("store", &["image", "version", "system", "replica", "rollup", "proof"]),
+    ("inodes", &["version", "system", "proof"]),
+    ("image", &["inodes", "version", "system", "proof"]),
+    ("sandbox", &["inodes", "version", "system", "proof"]),
+    ("store", &["image", "inodes", "version", "system", "replica", "rollup", "proof"]),
     (
         "host",
         &[
-            "store", "sandbox", "image", "version", "system", "client", "gateway", "ledger",
-            "replica", "rollup", "proof", "crypto",
+            "store", "sandbox", "image", "inodes", "version", "system", "client", "gateway",
+            "ledger", "replica", "rollup", "proof", "crypto",
         ],
     ),
     ("compose", &["image", "version", "system", "client", "proof"]),
