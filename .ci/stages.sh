@@ -96,7 +96,7 @@ stage_documentation() {
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="bench/dumps.py bench/fetches.py bench/packs.py bench/programs/database.py
     bench/search.py bench/cluster.py bench/members.py bench/outbox.py bench/busy.py
-    bench/programs/accounts.py
+    bench/programs/accounts.py bench/containers.py
     bench/links.py bench/distance.py bench/readers.py bench/rehearsals.py bench/network.py bench/wan
     crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py tests/life tests/guide

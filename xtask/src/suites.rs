@@ -1,4 +1,5 @@
-//! Compares the sandbox with a native run, by other people's test suites; see `tests/suites/run.py`.
+//! Compares the sandbox with a native run, by other people's test suites.
+//! See `tests/suites/run.py`.
 
 use crate::{cargo, run_to_success, target};
 use std::process::Command;

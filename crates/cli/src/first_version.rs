@@ -25,8 +25,8 @@ impl Comparison {
         match self {
             Self::Equal => {}
             Self::Different(reason) if !is_allowed => {
-                let advice = "Pass the packed file or the options with which the cluster was created. \
-                              --other-first-version overrides this, and may change stored data";
+                let advice = "Pass the packed file or the options with which the cluster was \
+                    created. --other-first-version overrides this, and may change stored data";
                 return Err(Failure::usage(CODE, format!("{reason}. {advice}")));
             }
             Self::Different(reason) | Self::Unclear(reason) => console.warning(CODE, &reason),

@@ -181,7 +181,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_size_has_its_unit_and_other_text_never_panics(count in 0..1_000_000_u64, text: String) {
+        fn a_size_has_its_unit_and_no_text_panics(count in 0..1_000_000_u64, text: String) {
             prop_assert_eq!(parse_size(&format!("{count}M")), Some(count << 20));
             let _ = (parse_size(&text), parse_mode(&text));
         }

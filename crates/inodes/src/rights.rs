@@ -311,7 +311,9 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_capabilities_or_too_short(value in prop::collection::vec(any::<u8>(), 0..30)) {
+        fn any_bytes_are_capabilities_or_too_short(
+            value in prop::collection::vec(any::<u8>(), 0..30),
+        ) {
             prop_assert_eq!(FileCapabilities::parse(&value).is_some(), value.len() >= 12);
         }
     }

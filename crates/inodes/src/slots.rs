@@ -142,7 +142,10 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(16))]
         #[test]
         fn it_is_a_map_however_it_grows_and_shrinks(
-            steps in prop::collection::vec((0..1_500_u64, prop::option::weighted(0.7, any::<u64>())), 4_000),
+            steps in prop::collection::vec(
+                (0..1_500_u64, prop::option::weighted(0.7, any::<u64>())),
+                4_000,
+            ),
         ) {
             let file = tempfile::tempfile().unwrap();
             let mut slots = Slots::create(&file).unwrap();

@@ -32,8 +32,8 @@ use std::{
 const HEADER_BYTES: usize = 128;
 const WORDS: u64 = 1_024;
 
-const NO_BIRTHS: &str = "from edition 6 on, an image needs a file system that stores when each file \
-    was created, such as ext4, XFS or Btrfs";
+const NO_BIRTHS: &str = "from edition 6 on, an image needs a file system that stores when each \
+    file was created, such as ext4, XFS or Btrfs";
 
 /// No kernel's clock for files is coarser than this, in milliseconds.
 const TICK_MS_MAX: usize = 20;

@@ -48,7 +48,9 @@ pub use descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, parent_of};
 pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use listener::{Listener, TCP, UDP};
 pub use mail_file::{MailFile, WrittenMail};
-pub use messages::{ContainerPlan, GuardMessage, MountClaim, TimerPaths, TracedProgram};
+pub use messages::{
+    ContainerPlan, GuardMessage, MountClaim, NOT_CONFINED, TimerPaths, TracedProgram,
+};
 pub use notices::{
     CALLS_UNDETECTED, Notice, NoticeBoard, Notices, OUTSIDE_CALL, network::MissingPorts,
 };
@@ -57,7 +59,7 @@ pub use request_starts::{REQUEST_STEP, STEADY_OFFSET};
 pub use sandbox::{
     Sandbox,
     access::{AccessList, INHERITED, POSTGRES_SOCKETS},
-    guard::{GUARD_COMMAND, GuardedJob, NOT_CONFINED, ProcessRole, guarded_command, run_program},
+    guard::{GUARD_COMMAND, GuardedJob, ProcessRole, guarded_command, run_program},
     kernel::{KernelFeatures, Probe},
     network::{NetworkPlace, NetworkPlan, inside::Inside},
     rules::port_range,

@@ -14,6 +14,9 @@ use std::{
     path::PathBuf,
 };
 
+/// What a guard prints if the program has not even begun.
+pub const NOT_CONFINED: &str = "the program cannot be confined";
+
 /// Every message has this length, and is written at once. So no read splits one.
 pub(crate) const MESSAGE_BYTES: usize = 48;
 

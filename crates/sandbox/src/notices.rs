@@ -53,14 +53,14 @@ const ENDED_BY_TIMER: &str = "the program has ended in one of its timers, which 
     which keeps the data; otherwise deploy a version without that fault, and name this one in \
     `copy.keep_killed`";
 
-const MANY_FOLDERS: &str = "the program has more than 8,192 folders, so files that it writes in the \
-    others never age; run it from an image under edition 6, or merge its folders";
+const MANY_FOLDERS: &str = "the program has more than 8,192 folders, so files that it writes in \
+    the others never age; run it from an image under edition 6, or merge its folders";
 
 const MEMORY: &str = "program-memory";
 const LITTLE_MEMORY: &str = "this machine has less memory than twice the sum of the services' \
     limits, and a rehearsal runs a second instance; add memory, or lower `mem_limit`";
-const MUCH_MEMORY: &str = "uses more memory than its `mem_limit`, and no single request is to blame; \
-    restart it with `quorate deploy --again`, or raise that limit";
+const MUCH_MEMORY: &str = "uses more memory than its `mem_limit`, and no single request is to \
+    blame; restart it with `quorate deploy --again`, or raise that limit";
 
 const COOKIE_DROPPED: &str = "never comes back to the program, because a server could read another \
     cookie in it; let the program percent-encode its value";

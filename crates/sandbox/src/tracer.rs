@@ -580,7 +580,7 @@ impl Tracer {
     fn answer(&mut self, call: &SystemCall) -> Option<Action> {
         let is_ours = call.thread.0.as_raw() == self.init || self.processes.is_reaper(call.thread);
         if is_ours || !self.is_running {
-            // After `chroot`, a program could supply the reaper. It must not set a real set-user-ID bit.
+            // After `chroot`, a program could supply the reaper. It must set no real set-user-ID.
             let sets_mode = self.container.is_some()
                 && self.is_running
                 && container::position_of_mode(call).is_some();

@@ -24,7 +24,8 @@ pub(crate) fn a_container_follows_linux_with_and_without_its_library() {
         let Some(mut image) = TestImage::new(script, &["container"]) else { return };
         image.shell(
             "cd root; : >etc/key; ln etc/key etc/twin; chmod 640 etc/key
-            cp bin/container bin/raise; chmod 4755 bin/raise; : >etc/resolv.conf; chmod 700 . etc/resolv.conf",
+            cp bin/container bin/raise; chmod 4755 bin/raise
+            : >etc/resolv.conf; chmod 700 . etc/resolv.conf",
         );
         image.owners = &[("data", "70:71")];
         let output = image.run();

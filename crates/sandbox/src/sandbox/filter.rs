@@ -140,7 +140,7 @@ pub(super) fn compile(
         }
         UserCalls::Contained => {
             denials.deny_ipc_owners();
-            // The first has its arguments where no filter sees them, and not every kernel has the second.
+            // No filter sees the arguments of the first, and not every kernel has the second.
             denials.deny_all(ENOSYS, &[libc::SYS_openat2, SYS_FCHMODAT2]);
             // A listener would get calls before the tracer, and could let a set-user-ID bit pass.
             let listener = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER as i32;

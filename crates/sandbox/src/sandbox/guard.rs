@@ -21,7 +21,12 @@ use super::{
     stop::Stopped,
     supervisor::{self, Ended, StopRules, supervise},
 };
-use crate::{clock_file::TimeFiles, messages::TracedProgram, notices::print_line, preload, tracer};
+use crate::{
+    clock_file::TimeFiles,
+    messages::{NOT_CONFINED, TracedProgram},
+    notices::print_line,
+    preload, tracer,
+};
 use nix::sys::personality::{self, Persona};
 use quorate_system::room::Room;
 use quorate_version::{Behaviour, image_parts::ImageCommand};
@@ -45,9 +50,6 @@ const THIS_BINARY: &str = "/proc/self/exe";
 
 /// The hidden command of the binary that runs [`run_program`].
 pub const GUARD_COMMAND: &str = "run-program";
-
-/// What a guard prints if the program has not even begun.
-pub const NOT_CONFINED: &str = "the program cannot be confined";
 
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);

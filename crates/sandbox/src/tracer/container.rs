@@ -59,8 +59,7 @@ use super::{
     thread::Thread,
 };
 use crate::{
-    NOT_CONFINED,
-    messages::ContainerPlan,
+    messages::{ContainerPlan, NOT_CONFINED},
     notices::{Notice, Notices},
 };
 use calls::FileCall;

@@ -76,7 +76,7 @@ impl Namespaces {
             fix_settings()?;
             hub.attach(&image, position)?;
             if !subnet.hidden.is_empty() {
-                // A socket that is bound to its device sends without a route. This drops what it sends.
+                // This drops what a socket sends without a route, by being bound to its device.
                 set(&format!("ipv4/conf/{DEVICE}/rp_filter"), "1")?;
             }
             for other in subnet.reachable().filter(|other| *other != position) {

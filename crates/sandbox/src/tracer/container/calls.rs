@@ -68,7 +68,7 @@ pub(super) enum FileCall {
         folder: Named,
         is_root: bool,
     },
-    /// It makes a folder, a link, a pipe or a socket. The kernel's mode lacks some bits of this one.
+    /// It makes a folder, a link, a pipe or a socket. The kernel's mode has fewer bits.
     Create(Named, u32),
     Link([Named; 2]),
     Remove(Named),

@@ -238,9 +238,9 @@ impl Checks<'_, '_> {
         Ok(Change::Renamed { places: Box::new([left, entered]), file, other, is_exchange })
     }
 
-    /// Returns `None` if a call that sets attributes should succeed without effect. Docker's devices
-    /// are not read-only, and neither are most of its mounts. But a service with a read-only root
-    /// must learn that it cannot write, as entrypoints try with `touch`.
+    /// Returns `None` if a call that sets attributes should succeed without effect. Docker's
+    /// devices are not read-only, and neither are most of its mounts. But a service with a
+    /// read-only root must learn that it cannot write, as entrypoints try with `touch`.
     fn changeable(&mut self, named: &Named) -> Result<Option<Described>, Refusal> {
         let target = self.walker.find(named)?;
         let node = existing(&target)?;

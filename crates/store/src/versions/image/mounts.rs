@@ -48,7 +48,7 @@ impl ImageStart {
                 Mount::Files(position) => {
                     let key = MountedTimes::key_of(&service.name, &placed.path);
                     write_tree(&service.bundle.contents().files[*position], &own, &times, &key)?;
-                    // The table has the whole mode, but the kernel must be able to execute the file.
+                    // The table has the whole mode, but the kernel must execute the file.
                     if settings.mode.is_some_and(|mode| mode & 0o111 != 0) {
                         fs::set_permissions(&own, Permissions::from_mode(0o755))?;
                     }
