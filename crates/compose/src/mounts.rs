@@ -71,9 +71,11 @@ impl<'a> AskedMounts<'a> {
             if let Some(target) = item.required("target").and_then(|path| plain(&item, path))
                 && let Some(asked) = read_mount(name, &target, [top, &item], folder)
             {
-                if let (Asked::Ready(Mount::Temporary), Some(options)) = (&asked, item.get("tmpfs"))
-                {
-                    mounts.settings.insert(target.clone(), protection::of_mount(&options));
+                if let Asked::Ready(Mount::Temporary) = &asked {
+                    let own = item.get("tmpfs").map(|options| protection::of_mount(&options));
+                    let read_only = item.flag_of("read_only") == Some(true);
+                    let settings = MountSettings { read_only, ..own.unwrap_or_default() };
+                    mounts.settings.insert(target.clone(), settings);
                 }
                 mounts.add(item, target, asked);
             }

@@ -147,6 +147,7 @@ fn read_settings<'a>(
         group: id("gid"),
         mode: mode.and_then(|mode| item.accept(mode.ok_or("expected a mode, such as 0440"))),
         bytes: value_of("size").and_then(|text| read_size(item, text)),
+        ..MountSettings::default()
     }
 }
 
@@ -155,13 +156,20 @@ pub(crate) fn of_mount(item: &Item<'_>) -> MountSettings {
     read_settings(item, |key| item.text_of(key), parse_mode)
 }
 
-/// Reads the options in `PATH:KEY=VALUE,..`.
+/// Reads the options in `PATH:FLAG,KEY=VALUE,..`. A later one wins.
 pub(crate) fn of_tmpfs(item: &Item<'_>) -> MountSettings {
     let options = item.text().and_then(|text| text.split_once(':')).unwrap_or_default().1;
     let value_of = |key: &str| {
         options.rsplit(',').find_map(|option| option.trim().strip_prefix(key)?.strip_prefix('='))
     };
-    read_settings(item, value_of, |text| u32::from_str_radix(text, 8).ok())
+    let is_on = |on: &str, off: &str| {
+        options.rsplit(',').map(str::trim).find(|option| [on, off].contains(option)) == Some(on)
+    };
+    MountSettings {
+        executes: is_on("exec", "noexec"),
+        read_only: is_on("ro", "rw"),
+        ..read_settings(item, value_of, |text| u32::from_str_radix(text, 8).ok())
+    }
 }
 
 #[cfg(test)]

@@ -94,6 +94,8 @@ pub struct ContainerPlan {
     pub is_read_only: bool,
     /// The mounts that get an owner.
     pub claims: Vec<MountClaim>,
+    /// The folders whose files can be executed, but raise no rights.
+    pub powerless: Vec<PathBuf>,
     /// The most processes that it may have.
     pub processes_max: u32,
     /// The most memory that it should use.

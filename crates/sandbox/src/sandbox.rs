@@ -222,7 +222,7 @@ impl Sandbox {
         if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
             mounts::name_host(image.host_name.as_deref())?;
             let only_user = container.map(own_files::only_user).transpose()?.flatten();
-            overlay::enter(&access, &self.home, (root, image), self.behaviour.is_process_one)?;
+            overlay::enter(&access, &self.home, (root, image), self.behaviour)?;
             std::fs::create_dir_all(&image.working)
                 .and_then(|()| env::set_current_dir(&image.working))
                 .map_err(mounts::context("the image's working folder"))?;

@@ -703,6 +703,9 @@ table! {
     /// **`read_only`:** Such a root is mounted read-only, except for a dump script. Setting the
     /// owner, the mode or the times of any read-only file but a device fails with `EROFS` there.
     ///
+    /// **Folders without programs.** No file can be executed in `/dev/shm`, in a temporary folder
+    /// without `exec`, or in the folders below `/quorate` of a service with `read_only`.
+    ///
     /// **The other keys that protect a service** (`protection.rs`). They hold, except that a dump
     /// script has Docker's capabilities and no limits of its own. With `mem_limit`,
     /// `JAVA_TOOL_OPTIONS` ends with `-XX:MaxRAM`. Before, a bundle lacked all of those keys.

@@ -82,6 +82,8 @@ pub struct ServiceMount {
     pub target: PathBuf,
     /// Whether the service may change it.
     pub is_writable: bool,
+    /// Whether its files can be executed.
+    pub executes: bool,
     /// Whether it lies in another mount, which has its mount point.
     pub is_nested: bool,
     /// For a volume, its folder below `work`.

@@ -10,7 +10,8 @@
 //! - **`networks`:** by name, each with `internal` and `aliases`. Without this key, it is in the
 //!   network `default`. An alias that no network lists holds in all of the service's networks.
 //! - **`processes`, `memory_bytes`, `shared_bytes`:** its limits. The last is that of `/dev/shm`.
-//! - **`mounts`:** by absolute target, each with `user`, `group`, `mode` and `bytes`.
+//! - **`mounts`:** by absolute target, each with `user`, `group`, `mode`, `bytes`, `executes` and
+//!   `read_only`.
 
 use crate::{bundle::Mount, rules::preamble::is_default};
 use serde::{Deserialize, Serialize};
@@ -80,7 +81,7 @@ impl Network {
     pub const DEFAULT: &str = "default";
 }
 
-/// Who owns a mount, and how large it is.
+/// Who owns a mount, how large it is, and what it allows.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MountSettings {
@@ -96,6 +97,12 @@ pub struct MountSettings {
     /// The size of a temporary folder.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes: Option<u64>,
+    /// Whether the files in a temporary folder can be executed. They never raise rights.
+    #[serde(skip_serializing_if = "is_default")]
+    pub executes: bool,
+    /// Whether nobody can write to a temporary folder.
+    #[serde(skip_serializing_if = "is_default")]
+    pub read_only: bool,
 }
 
 impl Protection {
@@ -146,7 +153,9 @@ impl Protection {
         let fits = |(target, settings): (&String, &MountSettings)| match mounts.get(target) {
             _ if settings.mode > Some(0o1777) => false,
             Some(Mount::Temporary) => settings.bytes != Some(0),
-            Some(Mount::Files(_)) => settings.bytes.is_none(),
+            Some(Mount::Files(_)) => {
+                settings.bytes.is_none() && !settings.executes && !settings.read_only
+            }
             Some(Mount::Volume { .. }) | None => false,
         };
         let limits = [self.processes.map(u64::from), self.memory_bytes, self.shared_bytes];

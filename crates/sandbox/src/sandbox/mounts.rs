@@ -13,7 +13,7 @@ use super::{
 };
 use quorate_version::{layout, rules::user::AGREED_ID};
 use rustix::{
-    fs::{AtFlags, CWD, Mode, StatxFlags, statx},
+    fs::{AtFlags, CWD, Mode, StatVfsMountFlags, StatxFlags, statvfs, statx},
     io::Errno,
     mount::{
         MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
@@ -283,6 +283,14 @@ pub(super) fn make_read_only(folder: &Path, writable: &[PathBuf]) -> io::Result<
         }
     }
     Ok(())
+}
+
+/// Lets nobody execute a file of this mount.
+pub(super) fn forbid_execution(path: &Path) -> io::Result<()> {
+    let is_read_only = statvfs(path)?.f_flag.contains(StatVfsMountFlags::RDONLY);
+    let mut flags = MountFlags::BIND | MountFlags::NOEXEC | safe_flags();
+    flags.set(MountFlags::RDONLY, is_read_only);
+    mount_remount(path, flags, "").map_err(context(&path.to_string_lossy()))
 }
 
 /// Whether a mount's path is known to lead to another mount. A remount would then change that one,

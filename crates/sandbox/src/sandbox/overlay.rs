@@ -14,7 +14,7 @@ use super::{
 use crate::preload;
 use quorate_system::{entries, files::ignore_not_found, lookup::Lookup as _};
 use quorate_version::{
-    FURTHER_FOLDER,
+    Behaviour, FURTHER_FOLDER,
     image_parts::ImageFolders,
     layout,
     rules::{
@@ -64,7 +64,7 @@ pub(super) fn enter(
     access: &AccessList,
     home: &Path,
     (root, image): (&Path, &ImageFolders),
-    has_reaper: bool,
+    behaviour: Behaviour,
 ) -> io::Result<()> {
     let home = below(OLD, &home.canonicalize()?);
     mounts::in_new_root(|| {
@@ -79,10 +79,13 @@ pub(super) fn enter(
         for folder in ["/dev", AGREED_HOME] {
             mount_tmpfs(&in_new_root(folder), c"mode=755")?;
         }
-        if has_reaper {
+        if behaviour.is_process_one {
             write_reaper()?;
         }
         mounts::mount_temporary(&in_new_root("/dev/shm"), image.shared_bytes)?;
+        if behaviour.has_container {
+            mounts::forbid_execution(&in_new_root("/dev/shm"))?;
+        }
         mounts::mount_devices()?;
         let all = list_mounts(access, &home, image)?;
         services::outermost(&image.mounts)
@@ -99,6 +102,11 @@ pub(super) fn enter(
         for Mount { source, target, is_writable } in all {
             bind(&source, &target)?;
             writable.extend(is_writable.then_some(target));
+        }
+        if image.is_read_only {
+            // Under Docker, such a service would not even have these.
+            let own = layout::writable(&in_new_root(AGREED_HOME));
+            own.iter().try_for_each(|folder| mounts::forbid_execution(folder))?;
         }
         access.own_network.iter().try_for_each(|(_subnet, position)| cover_devices(*position))?;
         if image.holds_further {

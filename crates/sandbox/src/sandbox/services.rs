@@ -40,6 +40,9 @@ pub(super) fn attach(all: &[ServiceMount]) -> io::Result<()> {
             None => bind(&below(OLD, &mount.source), &staged(number))?,
         }
         mount_change(staged(number), MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+        if !mount.executes {
+            mounts::forbid_execution(&staged(number))?;
+        }
         writable.extend(mount.is_writable.then(|| staged(number)));
     }
     mounts::make_read_only(Path::new(STAGED), &writable)?;

@@ -71,7 +71,7 @@ use memory::{Excess, Memory};
 use nodes::{Nodes, Refusal};
 use paths::{Walker, Ways};
 use quorate_inodes::{Access, ImageFiles, Locked, Overlay, SET_GROUP, SET_USER, Table};
-use std::{io, os::fd::OwnedFd, time::Duration};
+use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
 use users::Users;
 
 pub(super) struct Container {
@@ -170,9 +170,14 @@ impl Container {
         self.users.rename(former, thread);
         let file = self.with_files(thread, false, |walker, _history| {
             let node = walker.nodes.open_link(&thread.entry("exe"))?;
-            Ok(walker.nodes.describe(walker.table, &node)?.map(|file| file.row.rights))
+            let file = walker.nodes.describe(walker.table, &node)?;
+            Ok(file.map(|file| (file.row.rights, walker.nodes.path_of(&node))))
         });
-        let file = if self.is_confined { None } else { file.ok().flatten() };
+        let may_raise = |path: &Path| {
+            !self.is_confined && !self.plan.powerless.iter().any(|folder| path.starts_with(folder))
+        };
+        let file =
+            file.ok().flatten().and_then(|(rights, path)| may_raise(&path).then_some(rights));
         let is_secure = self.users.on_exec(thread, file.as_ref());
         self.announce_users();
         is_secure

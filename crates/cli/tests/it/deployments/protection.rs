@@ -83,6 +83,31 @@ fn each_key_that_protects_a_service_holds() {
 }
 
 #[test]
+fn a_temporary_folder_runs_no_program_without_exec_and_raises_no_rights() {
+    let Some(user) = user_with_image() else { return };
+    let compose = r#"
+services:
+  web:
+    x-quorate: {file: box.tar}
+    read_only: true
+    volumes: [/log, {type: tmpfs, target: /long, read_only: true}]
+    tmpfs: [/plain, "/sized:exec,size=1m,noexec", "/open:exec", "/closed:ro"]
+"#;
+    user.write("compose.yaml", compose);
+    let (fixture, _dev) = Fixture::of_user(user, "compose.yaml");
+    let try_in = |folders: &[&str], line: &str| {
+        let lines = Vec::from_iter(folders.iter().map(|folder| line.replace("DIR", folder)));
+        fixture.shell(&attempts(&Vec::from_iter(lines.iter().map(String::as_str))))
+    };
+    let folders = ["/log", "/open", "/plain", "/sized", "/dev/shm", "/quorate/tmp"];
+    assert_eq!(try_in(&folders, "cat /bin/id >DIR/id && chmod 4755 DIR/id"), "yyyyyy");
+    assert_eq!(try_in(&folders, "DIR/id >/dev/null"), "yynnnn");
+    assert_eq!(try_in(&["/closed", "/long"], "touch DIR/file"), "nn");
+    let raises = "[ $(setpriv --reuid 7 DIR/id -u) = 0 ]";
+    assert_eq!(try_in(&folders[..2], raises), "yn");
+}
+
+#[test]
 #[ignore = "long"]
 fn a_request_that_passes_the_memory_limit_fails_and_the_service_goes_on_long() {
     let Some(user) = user_with_image() else { return };

@@ -28,7 +28,7 @@ pub(super) fn prepare(
 
     let service = image.service.as_ref();
     let protection = service.map(|service| service.protection.clone()).unwrap_or_default();
-    let mounts = service.into_iter().flat_map(|service| service.mount_settings());
+    let mounts = || service.into_iter().flat_map(|service| service.mount_settings());
     Ok(Some(ContainerPlan {
         name: name.to_owned(),
         program_home: absolute(program_home)?,
@@ -38,7 +38,8 @@ pub(super) fn prepare(
         capabilities: protection.capability_bits(),
         gains_no_privileges: protection.no_new_privileges,
         is_read_only: image.folders.is_read_only,
-        claims: mounts.filter_map(|mount| claim(mount, image.user.ids)).collect(),
+        claims: mounts().filter_map(|mount| claim(mount, image.user.ids)).collect(),
+        powerless: mounts().filter_map(|(target, own)| own.executes.then_some(target)).collect(),
         processes_max: protection.processes.unwrap_or(Protection::PROCESSES_MAX),
         memory_bytes_max: protection.memory_bytes,
     }))

@@ -34,6 +34,7 @@ impl ImageStart {
     ) -> Result<(), FilesError> {
         let Some(service) = &self.service else { return Ok(()) };
         let times = MountedTimes::read(program_home).map_err(FilesError::at(program_home))?;
+        let has_container = self.listed.is_some();
         let mut prepared: Vec<ServiceMount> = Vec::new();
         let mut prepare = |number: usize, placed: &PlacedMount| {
             let own =
@@ -56,7 +57,7 @@ impl ImageStart {
                 }
                 Mount::Temporary => {
                     fs::create_dir(&own).and_then(|()| finish(&own, 0o1777, UNIX_EPOCH))?;
-                    (own, true)
+                    (own, !settings.read_only)
                 }
             };
             let outer = prepared.iter().rfind(|outer| placed.target.starts_with(&outer.target));
@@ -72,6 +73,7 @@ impl ImageStart {
                 source,
                 target,
                 is_writable,
+                executes: placed.mount != Mount::Temporary || settings.executes || !has_container,
                 is_nested,
                 volume,
                 bytes: settings.bytes,
