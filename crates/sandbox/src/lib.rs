@@ -14,6 +14,8 @@
 //! |---|---|
 //! | `sandbox` | limits what a program can reach, and runs the processes around it |
 //! | `tracer` | answers its system calls with agreed values |
+//! | `turns` | decides which of its threads runs next |
+//! | `machine` | describes the machine that all instances see |
 //! | `clock_file`, `preload`, `request_starts` | give it those values without the tracer |
 //! | `timer_file` | tells the tracer the time, and which timer fires |
 //! | `mail_file` | carries its mail from its network |
@@ -30,6 +32,7 @@ pub mod descendants;
 mod exceptions;
 mod exits;
 pub mod listener;
+mod machine;
 mod mail_file;
 mod messages;
 mod notices;
@@ -42,11 +45,13 @@ pub mod threads;
 mod timer_file;
 #[cfg_attr(not(target_arch = "x86_64"), path = "tracer/unsupported.rs")]
 mod tracer;
+pub mod turns;
 
 pub use clock_file::ClockFile;
 pub use descendants::{IDLE_SAMPLES, SAMPLE_PERIOD, parent_of};
 pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use listener::{Listener, TCP, UDP};
+pub use machine::why_no_machine;
 pub use mail_file::{MailFile, WrittenMail};
 pub use messages::{
     ContainerPlan, GuardMessage, MountClaim, NOT_CONFINED, TimerPaths, TracedProgram,

@@ -12,6 +12,7 @@
 //! | `mounts` | namespaces: builds a read-only root with only those paths, and a private `/tmp` |
 //! | `overlay` | namespaces: builds the writable root of an image instead |
 //! | `services` | namespaces: adds a service's mounts to that root |
+//! | `machine_files` | namespaces: covers the files that describe the machine |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `own_files` | Landlock: finds what the only user of an image may reach in it |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
@@ -31,6 +32,7 @@ mod first;
 pub(crate) mod guard;
 pub(crate) mod kernel;
 pub mod launch;
+mod machine_files;
 mod mounts;
 pub(crate) mod network;
 mod old_stop;
@@ -46,6 +48,7 @@ mod supervisor;
 
 use crate::{
     exceptions::{Author, SandboxExceptions},
+    machine::{self, Machine},
     messages::ContainerPlan,
 };
 use access::AccessList;
@@ -216,6 +219,8 @@ impl Sandbox {
     pub(crate) fn enter(&self, line: &str, container: Option<&ContainerPlan>) -> io::Result<()> {
         let mut own_files = None;
         let mut access = AccessList::of(self, line, |name| env::var_os(name))?;
+        access.machine = Machine::of(self.behaviour, container);
+        access.machine.iter().try_for_each(|_machine| machine::limit_stack())?;
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
         let compile = || filter::compile(fallbacks, self.behaviour, self.user_calls());
         let filters = self.kernel.seccomp.then(compile).transpose()?;

@@ -12,6 +12,7 @@
 //! | `thread` | reads and writes a stopped thread's memory |
 //! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
 //! | `timers` | lets timers fire only on the replica's order |
+//! | `machine` | shows every instance the same machine |
 //! | `vdso` | gives each process the clock file |
 //! | `library` | tells the preloaded library what it may repeat |
 //! | `go` | edits Go's runtime |
@@ -69,6 +70,7 @@ mod keepers;
 mod kills;
 mod library;
 mod listings;
+mod machine;
 mod network;
 mod opened;
 mod parents;
@@ -89,6 +91,7 @@ pub use go::is_go;
 use super::{
     clock_file::TimeFiles,
     exits::{EarlyEnd, RunningProcess},
+    machine::Machine,
     messages::{GuardMessage, TracedProgram},
 };
 use attributes::{
@@ -102,6 +105,7 @@ use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
 use library::Library;
 use listings::Listings;
+use machine::PendingAnswer;
 use network::{Network, PendingAddress, options::PostponedCall};
 use nix::{
     sys::ptrace::{self, Options},
@@ -197,6 +201,7 @@ enum AfterCall {
     /// Ends a call that has made no thread or process.
     Fork,
     Stat(PendingStat),
+    Machine(PendingAnswer),
     /// Changes only the owner in the answer.
     Owner(Answer, Viewer),
     /// Changes the ids of a socket's peer.
@@ -224,6 +229,8 @@ pub(crate) struct Tracer {
     users: Option<Users>,
     /// From edition 6 on, this replaces those, and most of `attributes`.
     container: Option<Container>,
+    /// `None` if the program sees the real one.
+    machine: Option<Machine>,
 
     network: Network,
     attributes: Attributes,
@@ -249,7 +256,7 @@ impl Tracer {
         let container = program
             .container
             .clone()
-            .map(|plan| Container::new(plan, files.writes, library.take()));
+            .map(|plan| Container::new(plan, program.behaviour, files.writes, library.take()));
         let has_users = program.behaviour.has_users && container.is_none();
         let owners = has_users.then(|| ImageOwners::read(&program.owners)).transpose();
         let owners =
@@ -260,6 +267,7 @@ impl Tracer {
             behaviour: program.behaviour,
 
             container: container.transpose()?,
+            machine: Machine::of(program.behaviour, program.container.as_ref()),
 
             is_running: false,
             clock: Clock::new(program.behaviour, files.clock),
@@ -596,10 +604,16 @@ impl Tracer {
         };
         for_time
             .or_else(|| self.devices.handle(call, &mut self.streams, &mut self.processes.family))
+            .or_else(|| self.answer_for_machine(call))
             .or_else(|| self.answer_as_user(call))
             .or_else(|| self.network.handle(call))
             .or_else(|| self.list(call))
             .or_else(|| self.answer_for_file(call))
+    }
+
+    fn answer_for_machine(&self, call: &SystemCall) -> Option<Action> {
+        let uptime = || self.timers.as_ref().and_then(Timers::uptime).unwrap_or_default();
+        machine::handle(self.machine?, call, uptime)
     }
 
     fn list(&mut self, call: &SystemCall) -> Option<Action> {
@@ -674,6 +688,7 @@ impl Tracer {
             (AfterCall::Address(address), _) => {
                 self.network.finish(thread, address, result.cast_unsigned())
             }
+            (AfterCall::Machine(answer), _) => answer.finish(thread),
             (AfterCall::Owner(answer, viewer), _) => answer.show_owner(thread, viewer),
             (AfterCall::Peer { address, length_at }, _) => {
                 let of_container = self.container.as_ref().map(|container| &container.users.peers);

@@ -33,6 +33,8 @@ pub(crate) struct Basis {
     pub image: bool,
     /// Whether it has the mechanism `namespaces`.
     pub namespaces: bool,
+    /// Whether it has the mechanism `turns`.
+    pub turns: bool,
 }
 
 /// Which versions have a row of the table.
@@ -46,6 +48,8 @@ enum Since {
     Images(u8),
     /// Likewise, but only those with the mechanism `namespaces`.
     Namespaces(u8),
+    /// Likewise, but only those with the mechanism `turns`.
+    Turns(u8),
 }
 
 impl Since {
@@ -55,6 +59,7 @@ impl Since {
             Self::Edition(first) => basis.edition >= first,
             Self::Images(first) => basis.image && basis.edition >= first,
             Self::Namespaces(first) => basis.namespaces && basis.edition >= first,
+            Self::Turns(first) => basis.turns && basis.edition >= first,
         }
     }
 }
@@ -69,7 +74,7 @@ macro_rules! table {
 
         impl Behaviour {
             pub(crate) const fn of(basis: Basis) -> Self {
-                use Since::{Edition, Folder, Images, Namespaces};
+                use Since::{Edition, Folder, Images, Namespaces, Turns};
                 Self { $($flag: $since.includes(basis),)* }
             }
         }
@@ -710,6 +715,15 @@ table! {
     /// script has Docker's capabilities and no limits of its own. With `mem_limit`,
     /// `JAVA_TOOL_OPTIONS` ends with `-XX:MaxRAM`. Before, a bundle lacked all of those keys.
     has_container: Images(6),
+
+    /// Whether it has the mechanism `turns`.
+    ///
+    /// **The machine.** All instances see the same one (`crates/sandbox/src/machine.rs`). Threads
+    /// count towards `pids_limit`.
+    ///
+    /// **TCP.** It sends at once, and chooses nothing by chance
+    /// (`crates/sandbox/src/tracer/network/steady.rs`).
+    takes_turns: Turns(6),
 }
 
 impl Behaviour {
@@ -718,6 +732,6 @@ impl Behaviour {
 
     /// Returns the behaviour of a program without an image or `namespaces`.
     pub const fn of_edition(edition: u8) -> Self {
-        Self::of(Basis { edition, folder: true, image: false, namespaces: false })
+        Self::of(Basis { edition, folder: true, image: false, namespaces: false, turns: false })
     }
 }

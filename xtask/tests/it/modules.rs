@@ -50,9 +50,9 @@ const PROGRAM_LAYERS: &str =
     "running output_files report system confinement starts plan address error people";
 
 /// The modules of `sandbox`, likewise.
-const SANDBOX_LAYERS: &str = "port sandbox tracer clock_file preload request_starts mail_file \
-                              timer_file messages exceptions notices threads descendants exits \
-                              process_status listener";
+const SANDBOX_LAYERS: &str = "port sandbox tracer turns clock_file preload request_starts \
+                              mail_file timer_file machine messages exceptions notices threads \
+                              descendants exits process_status listener";
 
 /// The modules of `audit`, likewise.
 const AUDIT_LAYERS: &str = "search archive outsider export walk upstream shortcut program \

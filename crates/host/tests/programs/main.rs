@@ -7,6 +7,7 @@ mod deaths;
 mod harness;
 mod image;
 mod network;
+mod one_machine;
 mod reachable;
 mod recorded;
 mod replica;
@@ -65,6 +66,7 @@ const TESTS: &[(&str, fn())] = &tests! {
     network::images_share_a_port_find_each_other_by_name_and_see_no_local_client
     network::a_start_waits_for_all_ports_and_for_no_server_on_the_loopback
     network::a_start_goes_on_without_a_port_that_stays_closed_at_the_same_agreed_time_long
+    one_machine::an_image_and_a_program_from_files_see_it_on_a_smaller_machine_too
     runtimes::javas_generators_and_sets_agree_and_repeat_nothing
     runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told_long
     runtimes::pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on

@@ -13,7 +13,7 @@ use super::{
     network::files::{MACHINE_RESOLVER, NAME_SOURCES, of_names},
     seal::{is_socket, take_machine_sockets},
 };
-use crate::exceptions::Author;
+use crate::{exceptions::Author, machine::Machine};
 use needs::NeededPaths;
 use quorate_system::lookup::LINKS_MAX;
 use quorate_version::{
@@ -90,6 +90,8 @@ pub struct AccessList {
     pub(super) replaced: Vec<(PathBuf, String)>,
     /// The network of its own that it reads about, and its position there.
     pub(super) own_network: Option<(Subnet, Position)>,
+    /// The machine that it reads about, unless that is the real one.
+    pub(super) machine: Option<Machine>,
     /// The version's own root. Its entries join `open` once they are mounted.
     pub(super) root: Option<PathBuf>,
 }

@@ -8,6 +8,7 @@ use super::kernel::{ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION, KernelFeatures};
 use crate::{
     descendants::{group_of, parent_of, stat_word},
     exceptions::{Allowance, SandboxExceptions},
+    machine::FIRST_MISSING_CALL,
 };
 use libc::{EAFNOSUPPORT, ENOSYS, EOPNOTSUPP, EPERM, EPROTONOSUPPORT, c_long};
 use quorate_version::Behaviour;
@@ -27,6 +28,9 @@ const SYNCS: [c_long; 5] =
     [libc::SYS_fsync, libc::SYS_fdatasync, SYS_SYNC_FILE_RANGE, libc::SYS_syncfs, libc::SYS_sync];
 /// `libc` lacks this on some targets.
 const SYS_SYNC_FILE_RANGE: c_long = if cfg!(target_arch = "x86_64") { 277 } else { 84 };
+
+/// The x32 ABI has x86-64's architecture, but numbers from here on, which no rule matches.
+const X32_CALLS: u32 = 0x4000_0000;
 
 /// The maximum number of process and thread ids that are protected from signals.
 const PROTECTED_MAX: usize = 96;
@@ -123,6 +127,11 @@ pub(super) fn compile(
     if behaviour.hides_holes {
         denials.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, FS_IOC_FIEMAP)]);
     }
+    if behaviour.takes_turns {
+        // It tells a thread its processor.
+        denials.deny_all(ENOSYS, &[libc::SYS_rseq]);
+        denials.deny_socket_tuning();
+    }
     if behaviour.shares_network {
         denials.deny_own_network();
     }
@@ -160,7 +169,7 @@ pub(super) fn compile(
         denials.deny_signals(&protected_targets());
     }
     let mut filters = denials.compile().map_err(io::Error::other)?;
-    filters.push(deny_x32());
+    filters.push(deny_from(if behaviour.takes_turns { FIRST_MISSING_CALL } else { X32_CALLS }));
     Ok(filters)
 }
 
@@ -202,6 +211,19 @@ impl Denials {
     fn deny_own_network(&mut self) {
         for call in [libc::SYS_unshare, libc::SYS_clone] {
             self.deny(EPERM, call, [masked(0, libc::CLONE_NEWNET, libc::CLONE_NEWNET)]);
+        }
+    }
+
+    /// These options would make TCP wait for its own timers.
+    fn deny_socket_tuning(&mut self) {
+        for (level, name) in [
+            (libc::SOL_SOCKET, libc::SO_SNDBUF),
+            (libc::SOL_SOCKET, libc::SO_RCVBUF),
+            (libc::IPPROTO_TCP, libc::TCP_CORK),
+            (libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT),
+            (libc::IPPROTO_TCP, libc::TCP_CONGESTION),
+        ] {
+            self.deny(NO_EFFECT, libc::SYS_setsockopt, [is(1, level), is(2, name)]);
         }
     }
 
@@ -343,12 +365,12 @@ fn masked(argument: u8, mask: i32, value: i32) -> ArgumentTest {
     (argument, Length::Dword, operator, value.cast_unsigned().into())
 }
 
-/// Denies the x32 ABI. It has x86-64's architecture but other call numbers, which no rule matches.
-fn deny_x32() -> BpfProgram {
+/// Denies all calls from this number on.
+fn deny_from(first: u32) -> BpfProgram {
     let step = |code: u32, jf, k| sock_filter { code: code as u16, jt: 0, jf, k };
     vec![
         step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
-        step(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, 1, 0x4000_0000),
+        step(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, 1, first),
         step(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ERRNO | ENOSYS.cast_unsigned()),
         step(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ALLOW),
     ]

@@ -9,8 +9,10 @@
 use super::{
     SHARED,
     access::AccessList,
+    machine_files,
     network::files::{cover_devices, write_fixed},
 };
+use crate::machine::Machine;
 use quorate_version::{layout, rules::user::AGREED_ID};
 use rustix::{
     fs::{AtFlags, CWD, Mode, StatVfsMountFlags, StatxFlags, statvfs, statx},
@@ -151,7 +153,7 @@ fn build(
                 fs::set_permissions(&source, Permissions::from_mode(0o1777))?;
                 bind(&source, &target)?;
             }
-            None => mount_tmpfs(&target, c"mode=1777")?,
+            None => mount_temporary(&target, access.machine.map(Machine::shared_bytes))?,
         }
         writable.push(target);
     }
@@ -195,6 +197,7 @@ fn build(
     if pids {
         mount_proc()?;
     }
+    access.machine.into_iter().try_for_each(machine_files::cover)?;
     if let Some(root) = &access.root {
         graft(&below(OLD, root), Path::new("/"), &mut access.open)?;
     }

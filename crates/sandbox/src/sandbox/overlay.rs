@@ -7,11 +7,12 @@
 
 use super::{
     access::AccessList,
+    machine_files,
     mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
     network::files::{cover_devices, of_names, write_fixed},
     services,
 };
-use crate::preload;
+use crate::{machine::Machine, preload};
 use quorate_system::{entries, files::ignore_not_found, lookup::Lookup as _};
 use quorate_version::{
     Behaviour, FURTHER_FOLDER,
@@ -82,7 +83,8 @@ pub(super) fn enter(
         if behaviour.is_process_one {
             write_reaper()?;
         }
-        mounts::mount_temporary(&in_new_root("/dev/shm"), image.shared_bytes)?;
+        let shared_bytes = image.shared_bytes.or(access.machine.map(Machine::shared_bytes));
+        mounts::mount_temporary(&in_new_root("/dev/shm"), shared_bytes)?;
         if behaviour.has_container {
             mounts::forbid_execution(&in_new_root("/dev/shm"))?;
         }
@@ -117,6 +119,7 @@ pub(super) fn enter(
             )?;
         }
         mounts::mount_proc()?;
+        access.machine.into_iter().try_for_each(machine_files::cover)?;
         // Otherwise the machine's later mounts would arrive here, and be writable.
         mount_change(NEW, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
         mounts::make_read_only(Path::new(NEW), &writable)?;

@@ -71,6 +71,7 @@ use memory::{Excess, Memory};
 use nodes::{Nodes, Refusal};
 use paths::{Walker, Ways};
 use quorate_inodes::{Access, ImageFiles, Locked, Overlay, SET_GROUP, SET_USER, Table};
+use quorate_version::Behaviour;
 use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
 use users::Users;
 
@@ -96,6 +97,7 @@ pub(super) struct Container {
 impl Container {
     pub(super) fn new(
         plan: ContainerPlan,
+        behaviour: Behaviour,
         writes: Option<OwnedFd>,
         mut library: Option<Library>,
     ) -> io::Result<Self> {
@@ -110,7 +112,7 @@ impl Container {
             ways: Ways::default(),
             history: History::new(&plan.name),
             users,
-            forks: Forks::new(plan.processes_max),
+            forks: Forks::new(plan.processes_max, behaviour.takes_turns),
             memory: plan.memory_bytes_max.map(Memory::new),
             library,
             notices: Notices::default(),
@@ -235,7 +237,7 @@ impl Container {
         let action = self.users.handle(call);
         self.announce_users();
         action
-            .or_else(|| self.forks.handle(call, family))
+            .or_else(|| self.forks.handle(call, family, self.users.thread_count()))
             .or_else(|| self.handle_file(call, family))
     }
 

@@ -7,6 +7,7 @@ use super::{
     keepers::SAVING_CALLS,
     kills::SENDING_CALLS,
     library::{DIRECT, DIRECT_CALLS},
+    machine::MACHINE_CALLS,
     privileges::{ATTRIBUTE_CALLS, TOUCHING_CALLS},
     stopping::STOP_SIGNALS,
     timers::{
@@ -128,8 +129,10 @@ fn compile(program: &TracedProgram) -> Result<BpfProgram, BackendError> {
     if program.timers.is_some() {
         add_timers(&mut rules)?;
     }
-    let others = SeccompAction::Allow;
-    let chosen = SeccompAction::Trace(0);
+    if behaviour.takes_turns {
+        add_turns(&mut rules)?;
+    }
+    let (others, chosen) = (SeccompAction::Allow, SeccompAction::Trace(0));
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
 }
 
@@ -275,6 +278,11 @@ fn futex_waits(mask: i32, values: &[i32]) -> Result<Vec<SeccompRule>, BackendErr
         ])
     };
     values.iter().map(case).collect()
+}
+
+fn add_turns(rules: &mut Rules) -> Result<(), BackendError> {
+    rules.extend(MACHINE_CALLS.map(|call| (call, Vec::new())));
+    stop_at(rules, libc::SYS_setsockopt, &[(1, libc::IPPROTO_TCP), (2, libc::TCP_NODELAY)])
 }
 
 fn add_timers(rules: &mut Rules) -> Result<(), BackendError> {

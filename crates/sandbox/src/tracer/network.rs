@@ -13,6 +13,7 @@ mod address;
 pub(crate) mod options;
 mod own;
 mod sealed;
+mod steady;
 mod table;
 
 pub(super) use options::PostponedCall;
@@ -24,7 +25,7 @@ use crate::{
     notices::{Notice, Notices},
 };
 use address::Address;
-use options::SocketOption;
+use options::Preparation;
 use own::OwnNetwork;
 use quorate_version::Behaviour;
 use rustix::{
@@ -36,6 +37,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::MetadataExt as _,
 };
+use steady::Steady;
 use table::PortTable;
 
 /// The port from which connections to the agreed port seem to come.
@@ -77,6 +79,8 @@ pub(super) struct Network {
     just_tied: Sockets,
     /// The sockets that have got `TCP_NODELAY`. `None` without the mechanism `settle`.
     undelayed: Option<Sockets>,
+    /// `None` without the mechanism `turns`.
+    steady: Option<Steady>,
 }
 
 /// The inode numbers of the newest sockets of one kind.
@@ -123,6 +127,7 @@ impl Network {
             dual_stack: BTreeSet::new(),
             just_tied: Sockets::default(),
             undelayed: program.settles.then(Sockets::default),
+            steady: program.behaviour.takes_turns.then(Steady::default),
         }
     }
 
@@ -142,10 +147,13 @@ impl Network {
         {
             self.notices.print(Notice::SealedOut);
         }
-        if let Some(option) = self.missing_option(call)
-            && let Some(postponed) = PostponedCall::set_first(thread, option)
+        if let Some(preparation) = self.missing_preparation(call)
+            && let Some(postponed) = PostponedCall::after(thread, preparation)
         {
             return Some(Action::Finish(AfterCall::Repeat(Box::new(postponed))));
+        }
+        if let Some(action) = self.steady.as_ref().and_then(|_steady| steady::handle(call)) {
+            return Some(action);
         }
         Some(Action::Finish(match call.number {
             libc::SYS_bind => self.bind(thread, socket, Address::read(thread, at)?)?,
@@ -181,8 +189,8 @@ impl Network {
         }))
     }
 
-    /// Returns an option that the call's socket needs before the call runs.
-    fn missing_option(&mut self, call: &SystemCall) -> Option<SocketOption> {
+    /// Returns what the call's socket needs before the call runs.
+    fn missing_preparation(&mut self, call: &SystemCall) -> Option<Preparation> {
         let thread = call.thread;
         let [socket, ..] = call.arguments;
         // A connection inherits the option from its listener.
@@ -191,16 +199,19 @@ impl Network {
             && is_tcp(thread, socket)
             && !undelayed.has(thread, socket)
         {
-            return Some(SocketOption::NoDelay);
+            return Some(Preparation::NoDelay);
         }
-        if self.own.is_some() || !self.opens_port(call) {
+        if let Some(own) = &mut self.own {
+            return self.steady.as_ref()?.missing(call, own);
+        }
+        if !self.opens_port(call) {
             return None;
         }
         if self.just_tied.has(thread, socket) {
             self.just_tied.set(thread, socket, false);
             return None;
         }
-        Some(SocketOption::Loopback)
+        Some(Preparation::Loopback)
     }
 
     /// Whether other machines could send to the call's socket afterwards.
@@ -223,11 +234,12 @@ impl Network {
     /// Lets a postponed call run, even if the kernel has refused the option. The replica checks the
     /// sockets after each start.
     pub(super) fn repeat(&mut self, thread: Thread, call: &PostponedCall) -> Option<()> {
-        let sockets = match &mut self.undelayed {
-            Some(undelayed) if call.option == SocketOption::NoDelay => undelayed,
-            _ => &mut self.just_tied,
-        };
-        sockets.set(thread, call.socket(), true);
+        let socket = call.socket();
+        match call.preparation {
+            Preparation::Loopback => self.just_tied.set(thread, socket, true),
+            Preparation::NoDelay => self.undelayed.as_mut()?.set(thread, socket, true),
+            other => self.steady.as_mut()?.on_prepared(thread, socket, other),
+        }
         call.repeat(thread)
     }
 

@@ -105,10 +105,17 @@ impl Thread {
         ptrace::setregs(self.0, before_call).ok()
     }
 
-    /// Returns the address of a word that a replaced call may use, and what to put back there.
+    /// Returns the address of bytes that a replaced call may use, and what to put back there.
+    pub(super) fn borrow(self, stack: u64, length: usize) -> Option<(u64, Vec<u8>)> {
+        // No other thread uses the bytes below the stack pointer, but their page may not exist yet.
+        let places = [stack.wrapping_sub(length as u64), stack];
+        places.into_iter().find_map(|at| Some((at, self.read(at, length)?)))
+    }
+
+    /// Borrows one word.
     pub(super) fn borrow_word(self, stack: u64) -> Option<(u64, [u64; 1])> {
-        // No other thread uses the word below the stack pointer, but its page may not exist yet.
-        [stack.wrapping_sub(8), stack].into_iter().find_map(|at| Some((at, self.read_words(at)?)))
+        let (at, bytes) = self.borrow(stack, 8)?;
+        Some((at, [u64::from_ne_bytes(bytes.try_into().ok()?)]))
     }
 
     /// Sets what a call returns, at its end.

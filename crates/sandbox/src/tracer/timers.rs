@@ -117,6 +117,10 @@ impl Timers {
         self.file.time().map(|time| time.of_files)
     }
 
+    pub(super) fn uptime(&self) -> Option<Duration> {
+        self.file.time().map(|time| time.to_monotonic(time.now))
+    }
+
     /// Notes a thread that may be new.
     pub(super) fn add(&mut self, thread: Thread) {
         self.thread_count += 1;

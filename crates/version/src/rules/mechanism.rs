@@ -35,6 +35,9 @@ pub enum Mechanism {
     Settle,
     /// All clocks show the log's time, and timers fire by it.
     Timers,
+    /// The program sees one machine, whichever it runs on, and TCP waits for no timer of its own.
+    /// Its threads are meant to take turns, but still race. So no command offers it.
+    Turns,
 }
 
 impl Mechanism {
@@ -44,7 +47,8 @@ impl Mechanism {
     /// The mechanisms that edit a language's runtime. They need [`Self::Trace`].
     pub const RUNTIMES: [Self; 2] = [Self::Java, Self::Go];
 
-    const ALL: [Self; 8] = [
+    /// Those that commands and settings can name.
+    const OFFERED: [Self; 8] = [
         Self::Trace,
         Self::Namespaces,
         Self::FixedAddresses,
@@ -67,18 +71,20 @@ impl Mechanism {
             Self::Go => "go",
             Self::Settle => "settle",
             Self::Timers => "timers",
+            Self::Turns => "turns",
         }
     }
 
     /// Returns the mechanism with this name, in any letter case.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name().eq_ignore_ascii_case(name))
+        Self::OFFERED.into_iter().find(|it| it.name().eq_ignore_ascii_case(name))
     }
 
     /// Returns every set of mechanisms.
     pub fn combinations() -> impl Iterator<Item = BTreeSet<Self>> {
-        let chosen = |bits: u8| Self::ALL.into_iter().filter(move |it| bits >> *it as u8 & 1 == 1);
+        let chosen =
+            |bits: u8| Self::OFFERED.into_iter().filter(move |it| bits >> *it as u8 & 1 == 1);
         let all = (0..=u8::MAX).map(move |bits| BTreeSet::from_iter(chosen(bits)));
         all.filter(|set| Self::complete(set.clone()) == *set)
     }
@@ -86,6 +92,7 @@ impl Mechanism {
     /// Adds the mechanisms that others include.
     #[must_use]
     pub fn complete(mut all: BTreeSet<Self>) -> BTreeSet<Self> {
+        all.extend(all.contains(&Self::Turns).then_some(Self::Timers));
         // A wait for another machine would look like rest.
         if all.contains(&Self::Timers) {
             all.extend([Self::Settle, Self::Offline]);
@@ -111,6 +118,7 @@ impl Mechanism {
             Self::Go => "Go's expiry checks and the order of its maps differ between instances",
             Self::Settle => "work after a response races with the next request",
             Self::Timers => "timers fire between other requests in each instance and replay",
+            Self::Turns => "each instance sees the processors and the memory of its own machine",
         }
     }
 
@@ -137,6 +145,9 @@ impl Mechanism {
             Self::Offline => "use Linux 6.7 or later, with Landlock",
             Self::Settle => "use a kernel with CONFIG_SCHED_INFO, _PROC_CHILDREN and _KALLSYMS",
             Self::Timers => "use a kernel with CONFIG_CHECKPOINT_RESTORE",
+            Self::Turns => {
+                "lift the hard limit on the stack, in a unit with LimitSTACK=8M:infinity"
+            }
         }
     }
 }

@@ -174,7 +174,8 @@ impl Profile {
     pub fn behaviour(&self) -> Behaviour {
         let Self { edition, folder, .. } = *self;
         let namespaces = self.has(Mechanism::Namespaces);
-        Behaviour::of(Basis { edition, folder, image: self.image.is_some(), namespaces })
+        let turns = self.has(Mechanism::Turns);
+        Behaviour::of(Basis { edition, folder, image: self.image.is_some(), namespaces, turns })
     }
 
     /// Whether each instance has a network of its own.
@@ -285,6 +286,9 @@ impl Profile {
         }
         if self.has(Mechanism::Settle) && (!self.has(Mechanism::Trace) || self.edition < 4) {
             return Err("`settle` and `timers` need `trace` in --agree, and edition 4");
+        }
+        if self.has(Mechanism::Turns) && (!has_mechanisms || !self.behaviour().takes_turns) {
+            return Err("`turns` needs `trace` and `namespaces`, and edition 6");
         }
         if Mechanism::complete(self.mechanisms.clone()) != self.mechanisms {
             return Err("`timers` needs `settle` and `offline`");
@@ -398,5 +402,17 @@ mod tests {
         let later = Profile { edition: newest.edition + 1, ..newest };
         assert!(Profile::of_names(&later.names()).is_err());
         assert!(Profile::split(&later.join("run")).is_err());
+    }
+
+    #[test]
+    fn turns_include_timers_need_edition_6_and_have_no_name_for_commands() {
+        let with = |all: &[Mechanism]| Profile::NEWEST.with(all.iter().copied().collect(), vec![]);
+        let rules = with(&[Mechanism::Trace, Mechanism::Namespaces, Mechanism::Turns]);
+        assert_eq!(rules.check(), Ok(()));
+        assert!(rules.behaviour().takes_turns && !Profile::NEWEST.behaviour().takes_turns);
+        assert!(rules.has(Mechanism::Timers) && rules.has(Mechanism::Offline));
+        assert!(Profile { edition: 5, ..rules }.check().is_err());
+        assert!(with(&[Mechanism::Trace, Mechanism::Turns]).check().is_err());
+        assert_eq!(Mechanism::from_name(Mechanism::Turns.name()), None);
     }
 }

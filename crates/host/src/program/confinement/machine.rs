@@ -55,6 +55,7 @@ fn probe_mechanism(mechanism: Mechanism, maps_user: bool) -> io::Result<Option<S
         (Mechanism::Settle, _) => return Ok(threads::why_unseen().map(str::to_owned)),
         (Mechanism::Timers, _) if fs::exists("/proc/self/timers")? => return Ok(None),
         (Mechanism::Timers, _) => return Ok(Some("the kernel does not list timers".to_owned())),
+        (Mechanism::Turns, _) => return Ok(quorate_sandbox::why_no_machine().map(str::to_owned)),
         (Mechanism::Offline, _) if KernelFeatures::get()?.limits_ports() => return Ok(None),
         (Mechanism::Offline, _) => return Ok(Some("Landlock cannot limit ports".to_owned())),
     };

@@ -11,7 +11,10 @@ use netlink_packet_route::{
         InfoBridge, InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
     },
     neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState},
-    route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType},
+    route::{
+        RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
+        RouteType,
+    },
 };
 use rustix::net::{self, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 use std::{
@@ -27,6 +30,11 @@ const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 const RAISE_PERIOD: Duration = Duration::from_millis(1);
 
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
+
+/// A route's table, kind and scope.
+type RouteClass = (u8, RouteType, RouteScope);
+const NEIGHBOUR: RouteClass = (libc::RT_TABLE_MAIN, RouteType::Unicast, RouteScope::Link);
+const LOCAL: RouteClass = (libc::RT_TABLE_LOCAL, RouteType::Local, RouteScope::Host);
 
 /// One end of a `veth` pair, or a bridge.
 pub(super) struct Device<'a> {
@@ -63,12 +71,17 @@ fn kind(kind: InfoKind, data: InfoData) -> LinkAttribute {
 }
 
 /// A connection to the kernel. It stays with the namespace in which it was opened.
-pub(super) struct Links(OwnedFd);
+pub(super) struct Links {
+    socket: OwnedFd,
+    /// What each new route gets.
+    pub(super) metrics: Vec<RouteMetric>,
+}
 
 impl Links {
     pub(super) fn open() -> io::Result<Self> {
         let family = net::AddressFamily::NETLINK;
-        Ok(Self(socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, None)?))
+        let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+        Ok(Self { socket, metrics: Vec::new() })
     }
 
     fn ask(&self, request: RouteNetlinkMessage, flags: u16) -> io::Result<Option<LinkMessage>> {
@@ -77,9 +90,9 @@ impl Links {
         let mut bytes = Vec::new();
         let message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
         message.emit(&mut bytes).map_err(io::Error::other)?;
-        send(&self.0, &bytes, SendFlags::empty())?;
+        send(&self.socket, &bytes, SendFlags::empty())?;
         let mut bytes = vec![0; RESPONSE_BYTES_MAX];
-        let (length, _) = recv(&self.0, &mut bytes[..], RecvFlags::empty())?;
+        let (length, _) = recv(&self.socket, &mut bytes[..], RecvFlags::empty())?;
         match NetlinkMessage::deserialize(&bytes[..length]).map_err(io::Error::other)?.payload {
             NetlinkPayload::Error(error) if !error.is_ack() => Err(error.to_io()),
             NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => Ok(Some(link)),
@@ -161,33 +174,45 @@ impl Links {
             NeighbourAttribute::LinkLayerAddress(hardware_address.into()),
         ];
         self.create(RouteNetlinkMessage::NewNeighbour(neighbour))?;
-        self.add_route(
-            index,
-            host.into(),
-            (libc::RT_TABLE_MAIN, RouteType::Unicast, RouteScope::Link),
-        )
+        self.add_route(route_to(index, host.into(), NEIGHBOUR))
     }
 
     /// Makes an address local. No device has it, so a program does not take it for its own.
     pub(super) fn add_local(&self, index: u32, host: IpAddr) -> io::Result<()> {
-        self.add_route(index, host, (libc::RT_TABLE_LOCAL, RouteType::Local, RouteScope::Host))
+        self.add_route(route_to(index, host, LOCAL))
     }
 
-    fn add_route(
-        &self,
-        index: u32,
-        host: IpAddr,
-        (table, kind, scope): (u8, RouteType, RouteScope),
-    ) -> io::Result<()> {
-        let mut route = RouteMessage::default();
-        (route.header.address_family, route.header.destination_prefix_length) =
-            if host.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
-        route.header.table = table;
-        route.header.kind = kind;
-        route.header.scope = scope;
-        route.header.protocol = RouteProtocol::Static;
-        route.attributes =
-            vec![RouteAttribute::Destination(RouteAddress::from(host)), RouteAttribute::Oif(index)];
+    /// Replaces the kernel's local route to the first `bits` of one of a device's addresses.
+    pub(super) fn renew_local(&self, index: u32, own: IpAddr, bits: u8) -> io::Result<()> {
+        let target = match own {
+            IpAddr::V4(own) => Ipv4Addr::from(own.to_bits() & u32::MAX << (32 - bits)).into(),
+            IpAddr::V6(_) => own,
+        };
+        let mut route = route_to(index, target, LOCAL);
+        route.header.destination_prefix_length = bits;
+        route.header.protocol = RouteProtocol::Kernel;
+        self.ask(RouteNetlinkMessage::DelRoute(route.clone()), NLM_F_ACK)?;
+        route.attributes.extend(own.is_ipv4().then(|| RouteAttribute::PrefSource(own.into())));
+        self.add_route(route)
+    }
+
+    fn add_route(&self, mut route: RouteMessage) -> io::Result<()> {
+        if !self.metrics.is_empty() {
+            route.attributes.push(RouteAttribute::Metrics(self.metrics.clone()));
+        }
         self.create(RouteNetlinkMessage::NewRoute(route))
     }
+}
+
+fn route_to(index: u32, host: IpAddr, (table, kind, scope): RouteClass) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    (route.header.address_family, route.header.destination_prefix_length) =
+        if host.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
+    route.header.table = table;
+    route.header.kind = kind;
+    route.header.scope = scope;
+    route.header.protocol = RouteProtocol::Static;
+    route.attributes =
+        vec![RouteAttribute::Destination(RouteAddress::from(host)), RouteAttribute::Oif(index)];
+    route
 }

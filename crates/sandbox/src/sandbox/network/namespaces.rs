@@ -8,6 +8,7 @@ use crate::{
     listener::LOOPBACK_DEVICE,
     sandbox::mounts::{self, context},
 };
+use netlink_packet_route::route::RouteMetric;
 use quorate_system::{files::ignore_not_found, sockets::ListenerSource};
 use quorate_version::subnet::{
     DEVICE, EPHEMERAL_PORTS, MTU, MailServer, NAME_SERVER, PREFIX_BITS, Peer, Position, Subnet,
@@ -19,7 +20,7 @@ use rustix::{
 use std::{
     fs::{self, File},
     io,
-    net::{Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
     os::fd::AsFd as _,
 };
 
@@ -29,6 +30,10 @@ const BRIDGE: Device<'_> = Device { index: 99, name: "bridge", mtu: MTU };
 const PORT_OFFSET: u32 = 100;
 
 const DNS_PORT: u16 = 53;
+
+/// What TCP has under the mechanism `turns`.
+const STEADY_BUFFER_BYTES: u32 = 4 << 20;
+const STEADY_WINDOW_PACKETS: u32 = 1_000;
 
 /// A network. It exists as long as any process has these descriptors.
 pub(in crate::sandbox) struct Namespaces {
@@ -75,6 +80,9 @@ impl Namespaces {
             let mut image = Namespace::enter_new()?;
             fix_settings()?;
             hub.attach(&image, position)?;
+            if subnet.behaviour.takes_turns {
+                image.steady_tcp(position).map_err(context("the settings of TCP"))?;
+            }
             if !subnet.hidden.is_empty() {
                 // This drops what a socket sends without a route, by being bound to its device.
                 set(&format!("ipv4/conf/{DEVICE}/rp_filter"), "1")?;
@@ -115,6 +123,31 @@ impl Namespace {
             mail_listeners: Vec::new(),
             links,
         })
+    }
+
+    /// Makes TCP send and acknowledge at once, on all routes that it has or will get. This process
+    /// must be in it.
+    fn steady_tcp(&mut self, position: Position) -> io::Result<()> {
+        set("ipv4/tcp_congestion_control", "reno")?;
+        for name in ["moderate_rcvbuf", "slow_start_after_idle", "autocorking", "early_retrans"] {
+            set(&format!("ipv4/tcp_{name}"), "0")?;
+        }
+        for name in ["rmem", "wmem"] {
+            set(&format!("ipv4/tcp_{name}"), &format!("{STEADY_BUFFER_BYTES} ").repeat(3))?;
+        }
+        let links = &mut self.links;
+        links.metrics = vec![
+            RouteMetric::QuickAck(1),
+            RouteMetric::InitCwnd(STEADY_WINDOW_PACKETS),
+            RouteMetric::InitRwnd(STEADY_WINDOW_PACKETS),
+        ];
+        links.renew_local(LOOPBACK_DEVICE, Ipv4Addr::LOCALHOST.into(), 8)?;
+        links.renew_local(LOOPBACK_DEVICE, Ipv4Addr::LOCALHOST.into(), 32)?;
+        links.renew_local(position.device_index(), position.address().into(), 32)?;
+        if fs::exists("/proc/sys/net/ipv6")? {
+            links.renew_local(LOOPBACK_DEVICE, Ipv6Addr::LOCALHOST.into(), 128)?;
+        }
+        Ok(())
     }
 
     /// This process must be in it.

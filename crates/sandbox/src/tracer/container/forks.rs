@@ -1,7 +1,7 @@
 //! Limits the processes of a service, and knows which thread is making a new one.
 //!
-//! A process counts until its parent has reaped it. Threads do not count, because their number
-//! follows the machine's cores, and a limit must give the same errors at all members.
+//! A process counts until its parent has reaped it. Threads count only under `turns`. Otherwise
+//! their number follows the machine's cores, and a limit must give the same errors at all members.
 
 use crate::{
     descendants::has_ended,
@@ -35,7 +35,8 @@ pub(super) fn changes_root(call: &SystemCall) -> bool {
 
 pub(super) struct Forks {
     processes_max: usize,
-    /// The threads that are in such a call, and whether it makes a process.
+    counts_threads: bool,
+    /// The threads that are in such a call, and whether the new one counts.
     forking: BTreeMap<Thread, bool>,
     /// The processes that may be zombies, and how many were at the last look.
     ended: BTreeSet<Thread>,
@@ -43,16 +44,28 @@ pub(super) struct Forks {
 }
 
 impl Forks {
-    pub(super) fn new(processes_max: u32) -> Self {
+    pub(super) fn new(processes_max: u32, counts_threads: bool) -> Self {
         let processes_max = processes_max as usize;
-        Self { processes_max, forking: BTreeMap::new(), ended: BTreeSet::new(), zombie_count: 0 }
+        Self {
+            processes_max,
+            counts_threads,
+            forking: BTreeMap::new(),
+            ended: BTreeSet::new(),
+            zombie_count: 0,
+        }
     }
 
-    pub(super) fn handle(&mut self, call: &SystemCall, family: &Family) -> Option<Action> {
-        let is_process = flags_of(call)? & libc::CLONE_THREAD == 0;
-        if is_process {
-            let coming = self.forking.values().filter(|is_process| **is_process).count();
-            let room = self.processes_max.saturating_sub(family.members.len() + coming);
+    pub(super) fn handle(
+        &mut self,
+        call: &SystemCall,
+        family: &Family,
+        thread_count: usize,
+    ) -> Option<Action> {
+        let counts = flags_of(call)? & libc::CLONE_THREAD == 0 || self.counts_threads;
+        if counts {
+            let running = if self.counts_threads { thread_count } else { family.members.len() };
+            let coming = self.forking.values().filter(|counts| **counts).count();
+            let room = self.processes_max.saturating_sub(running + coming);
             if self.ended.len() >= room.min(ENDED_MIN + 2 * self.zombie_count) {
                 self.ended.retain(|it| it.entry("").exists() && has_ended(it.0.as_raw()));
                 self.zombie_count = self.ended.len();
@@ -61,7 +74,7 @@ impl Forks {
                 return Some(Action::fail(Errno::AGAIN));
             }
         }
-        self.forking.insert(call.thread, is_process);
+        self.forking.insert(call.thread, counts);
         // The thread's next stop is the event of its child, or else the end of this call.
         Some(Action::Finish(AfterCall::Fork))
     }

@@ -73,6 +73,10 @@ impl Users {
         self.threads.insert(thread, Known { process, privileges, has_changed: false });
     }
 
+    pub(super) fn thread_count(&self) -> usize {
+        self.threads.len()
+    }
+
     pub(super) fn forget(&mut self, thread: Thread) {
         self.changes += u64::from(self.threads.remove(&thread).is_some_and(|it| it.has_changed));
     }
