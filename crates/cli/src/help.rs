@@ -76,7 +76,9 @@ const USUAL: [(&str, &str); 13] = [
 /// Leaves the other options out of `-h`, with the examples that use them and all further text.
 fn with_short_help(command: clap::Command) -> clap::Command {
     let command = command.mut_subcommands(with_short_help);
-    let Some((_, usual)) = USUAL.iter().find(|(name, _)| *name == command.get_name()) else {
+    // Two commands are named `run`, and only the long one has examples.
+    let listed = USUAL.iter().find(|(name, _)| *name == command.get_name());
+    let Some((_, usual)) = listed.filter(|_| command.get_after_help().is_some()) else {
         return command;
     };
     let is_usual = |name: &str| usual.split(' ').any(|usual| usual == name);
