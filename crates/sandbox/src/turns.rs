@@ -215,9 +215,13 @@ impl Schedule {
 
     /// The first reason stays, so a signal cannot take away a wake that was counted.
     fn end_wait(&mut self, thread: ThreadName, reason: Reason, now: Moment) {
-        if let Some(State::Waiting { wait, .. }) = self.threads.get(&thread)
-            && (*wait != Wait::Held || reason == Reason::Ready)
-        {
+        let ends = match self.threads.get(&thread) {
+            Some(State::Waiting { wait, .. }) => *wait != Wait::Held || reason == Reason::Ready,
+            // Its attempt may fail, and it would then wait on.
+            Some(State::Runnable { claim: Claim::Retries(_), .. }) => reason == Reason::Signalled,
+            _ => false,
+        };
+        if ends {
             self.set(thread, Some(woken(reason, now)));
         }
     }

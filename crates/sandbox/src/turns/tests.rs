@@ -78,6 +78,8 @@ fn each_rule_chooses_its_thread() {
     let yields = [(0, Born), (3, LOCK), (2, Yields), (1, Yields)];
     check("yields, then locks", &yields, &[(0, Free), (2, Free), (1, Free), (3, Reason::Ready)]);
     check("a failed attempt frees no lock", &[(0, LOCK), (1, StillWaits(Wait::Lock, None))], &[]);
+    let retry = [(0, LOCK), (1, Ended), (0, Signalled)];
+    check("a signal precedes another attempt", &retry, &[(0, Reason::Signalled)]);
     check("an end frees a lock", &[(0, LOCK), (1, Ended)], &[(0, Reason::Ready)]);
 }
 

@@ -11,6 +11,8 @@
 //!   `SO_REUSEPORT`, the first one of a port gets every connection.
 //! - **A client's port.** At its first `connect`, a TCP or UDP socket uses up the port that port 0
 //!   would get. Unless it is bound already, it gets that one.
+//!
+//! The kernel still chooses the port of an unbound socket that listens, or that sends a datagram.
 
 use super::{Sockets, is_free, options::Preparation, own::OwnNetwork, protocol};
 use crate::tracer::{Action, SystemCall, thread::Thread};
