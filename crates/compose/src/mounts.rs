@@ -27,6 +27,8 @@ const OF_MACHINE: &str = "/ /dev /dev/* /proc /proc/* /sys /sys/* /run /run/* /v
 /// Of each kind. A version takes fewer, and says so.
 pub(crate) const MOUNTS_MAX: usize = 100;
 
+const SHARED_MEMORY: &str = "/dev/shm";
+
 const TIME_ZONE: &str = "/etc/localtime /etc/timezone";
 
 /// What a service asks for at one path.
@@ -40,6 +42,8 @@ enum Asked {
 pub(crate) struct AskedMounts<'a> {
     all: BTreeMap<String, (Item<'a>, Asked)>,
     settings: BTreeMap<String, MountSettings>,
+    /// The size of a `tmpfs` at `/dev/shm`.
+    shared_bytes: Option<u64>,
     /// The paths of `x-quorate.volume`.
     own_volumes: BTreeSet<String>,
     /// Whether it has `volume: none`.
@@ -56,6 +60,7 @@ impl<'a> AskedMounts<'a> {
         let mut mounts = Self {
             all: BTreeMap::new(),
             settings: BTreeMap::new(),
+            shared_bytes: None,
             own_volumes: BTreeSet::new(),
             needs_no_volume: false,
         };
@@ -68,22 +73,23 @@ impl<'a> AskedMounts<'a> {
             items
         };
         for item in items_of("volumes") {
-            if let Some(target) = item.required("target").and_then(|path| plain(&item, path))
+            let Some(path) = item.required("target") else { continue };
+            if item.text_of("type") == Some("tmpfs") {
+                let own = item.get("tmpfs").map(|options| protection::of_mount(&options));
+                let read_only = item.flag_of("read_only") == Some(true);
+                let settings = MountSettings { read_only, ..own.unwrap_or_default() };
+                mounts.set_temporary(&item, path, settings);
+            }
+            if let Some(target) = plain(&item, path)
                 && let Some(asked) = read_mount(name, &target, [top, &item], folder)
             {
-                if let Asked::Ready(Mount::Temporary) = &asked {
-                    let own = item.get("tmpfs").map(|options| protection::of_mount(&options));
-                    let read_only = item.flag_of("read_only") == Some(true);
-                    let settings = MountSettings { read_only, ..own.unwrap_or_default() };
-                    mounts.settings.insert(target.clone(), settings);
-                }
                 mounts.add(item, target, asked);
             }
         }
         for item in items_of("tmpfs") {
-            let path = item.text().and_then(|text| text.split(':').next());
-            if let Some(target) = path.and_then(|path| plain(&item, path)) {
-                mounts.settings.insert(target.clone(), protection::of_tmpfs(&item));
+            let Some(path) = item.text().and_then(|text| text.split(':').next()) else { continue };
+            mounts.set_temporary(&item, path, protection::of_tmpfs(&item));
+            if let Some(target) = plain(&item, path) {
                 mounts.add(item, target, Asked::Ready(Mount::Temporary));
             }
         }
@@ -113,6 +119,20 @@ impl<'a> AskedMounts<'a> {
         mounts
     }
 
+    /// Notes the settings of a `tmpfs`. The sandbox has its own at `/dev/shm`.
+    fn set_temporary(&mut self, item: &Item<'_>, path: &str, settings: MountSettings) {
+        let Ok(target) = ImageRules::plain_volume(path) else { return };
+        if target != SHARED_MEMORY {
+            self.settings.insert(target, settings);
+            return;
+        }
+        self.shared_bytes = settings.bytes;
+        let mode = settings.mode.filter(|mode| *mode != 0o1777);
+        if (MountSettings { bytes: None, mode, ..settings }) != MountSettings::default() {
+            item.refuse("/dev/shm takes only a size; use another folder for other options");
+        }
+    }
+
     fn add(&mut self, item: Item<'a>, target: String, asked: Asked) {
         if item.accept(Mount::Temporary.check(&target)).is_some()
             && let Some((other, _asked)) = self.all.insert(target.clone(), (item, asked))
@@ -133,7 +153,7 @@ impl<'a> AskedMounts<'a> {
 /// Returns a target in its plain form, unless the sandbox has its own there.
 fn plain(item: &Item<'_>, path: &str) -> Option<String> {
     let target = ImageRules::plain_volume(path).or(Err("expected an absolute path in the image"));
-    item.accept(target).filter(|target| target != "/dev/shm")
+    item.accept(target).filter(|target| target != SHARED_MEMORY)
 }
 
 fn declaration<'a>(top: &Item<'a>, kind: &str, name: &str, user: &Item<'_>) -> Option<Item<'a>> {
@@ -277,7 +297,9 @@ impl<'a> Resolver<'a> {
             *own != MountSettings::default()
                 && service.settings.mounts.get(target).is_some_and(|it| it.volume().is_none())
         });
-        service.settings.protection.mounts = settings;
+        let protection = &mut service.settings.protection;
+        protection.mounts = settings;
+        protection.shared_bytes = asked.shared_bytes.or(protection.shared_bytes);
         for path in &asked.own_volumes {
             service.settings.add_volume(path);
         }

@@ -8,10 +8,20 @@ const ALL: &str = "ALL";
 const LOOSER: &str = "the sandbox stays as it is, in spite of these";
 const BEYOND_DOCKER: &str = "these capabilities give no right over the machine or the network";
 
+const NETWORK_KEYS: &str =
+    "name internal driver driver_opts external attachable ipam labels enable_ipv4 enable_ipv6";
+
+/// The options of a `tmpfs` that hold, and those that protect nothing.
+const TMPFS_OPTIONS: &str = "size uid gid mode exec noexec ro rw suid nosuid dev nodev defaults \
+    atime noatime relatime norelatime strictatime diratime nodiratime sync async private rprivate";
+
 pub(crate) fn read([top, service]: [&Item<'_>; 2]) -> Protection {
     let limits = service.get("deploy").and_then(|deploy| deploy.get("resources")?.get("limits"));
     limits.iter().for_each(|limits| limits.check_keys("cpus memory pids"));
-    let limit = |own, of_deploy| service.get(own).or_else(|| limits.as_ref()?.get(of_deploy));
+    let given = |key| service.get(key).filter(|item| !item.is_empty());
+    let limit = |own, of_deploy| {
+        given(own).or_else(|| limits.as_ref()?.get(of_deploy).filter(|item| !item.is_empty()))
+    };
     let options = Vec::from_iter(service.items_of("security_opt").iter().filter_map(read_option));
     Protection {
         capabilities: read_capabilities(service),
@@ -25,7 +35,7 @@ pub(crate) fn read([top, service]: [&Item<'_>; 2]) -> Protection {
         networks: read_networks(top, service),
         processes: limit("pids_limit", "pids").and_then(|item| read_count(&item)),
         memory_bytes: limit("mem_limit", "memory").and_then(|item| read_size(&item, item.text()?)),
-        shared_bytes: service.get("shm_size").and_then(|item| read_size(&item, item.text()?)),
+        shared_bytes: given("shm_size").and_then(|item| read_size(&item, item.text()?)),
         mounts: Default::default(),
     }
 }
@@ -66,9 +76,9 @@ fn read_option(item: &Item<'_>) -> Option<bool> {
     let text = item.text()?.to_ascii_lowercase();
     match text.split_once([':', '=']).map_or((&*text, "true"), |(name, value)| (name, value.trim()))
     {
-        ("no-new-privileges", value) => {
-            item.accept(value.parse().or(Err("expected true or false")))
-        }
+        ("no-new-privileges", "true" | "t" | "1") => Some(true),
+        ("no-new-privileges", "false" | "f" | "0") => Some(false),
+        ("no-new-privileges", _) => item.accept(Err("expected true or false")),
         (name, "unconfined" | "disable" | "builtin" | "docker-default") => {
             item.report.note(LOOSER, format!("security_opt {name}"));
             None
@@ -91,12 +101,21 @@ fn read_networks(top: &Item<'_>, service: &Item<'_>) -> Networks {
     }
     for (name, declared) in top.entries_of("networks") {
         if let Some(network) = networks.get_mut(&real_name(top, name)) {
+            check_network(&declared);
             network.internal |= declared.flag_of("internal") == Some(true);
         }
     }
     let is_usual =
         |(name, network): (&String, &Network)| name == Network::DEFAULT && !network.internal;
     if networks.iter().all(is_usual) { Networks::new() } else { networks }
+}
+
+fn check_network(declared: &Item<'_>) {
+    declared.check_keys(NETWORK_KEYS);
+    if let Some(options) = declared.get("driver_opts") {
+        let reason = "services in one network always reach each other; give them separate ones";
+        options.allow_only("com.docker.network.bridge.enable_icc", "true 1", reason);
+    }
 }
 
 /// Returns the first key of all that stand for the same network as this one.
@@ -130,18 +149,24 @@ fn parse_size(text: &str) -> Option<u64> {
 }
 
 /// A number without a leading 0 is decimal in YAML, unless it is too large for that, as 755 is.
+/// 1023 is the usual mode of a temporary folder.
 fn parse_mode(text: &str) -> Option<u32> {
-    let decimal = text.parse().ok().filter(|mode| !text.starts_with('0') && *mode <= 0o777);
-    decimal.or_else(|| u32::from_str_radix(text.trim_start_matches("0o"), 8).ok())
+    let is_usual = |mode: &u32| matches!(mode, 0..=0o777 | 0o1770..=0o1777);
+    let decimal = text.parse().ok().filter(|mode| !text.starts_with('0') && is_usual(mode));
+    decimal.or_else(|| parse_octal(text))
+}
+
+fn parse_octal(text: &str) -> Option<u32> {
+    u32::from_str_radix(text.trim_start_matches("0o"), 8).ok()
 }
 
 fn read_settings<'a>(
     item: &Item<'_>,
     value_of: impl Fn(&str) -> Option<&'a str>,
-    parse_mode: fn(&str) -> Option<u32>,
+    parse_mode: impl Fn(&str) -> Option<u32>,
 ) -> MountSettings {
     let id = |key| item.accept(value_of(key)?.parse().or(Err("`uid` and `gid` take a number")));
-    let mode = value_of("mode").map(|text| parse_mode(text).filter(|mode| *mode <= 0o1777));
+    let mode = value_of("mode").map(|text| parse_mode(text).filter(|mode| *mode <= 0o3777));
     MountSettings {
         user: id("uid"),
         group: id("gid"),
@@ -153,7 +178,9 @@ fn read_settings<'a>(
 
 /// Reads the keys of a secret, of a config, or below a mount's `tmpfs`.
 pub(crate) fn of_mount(item: &Item<'_>) -> MountSettings {
-    read_settings(item, |key| item.text_of(key), parse_mode)
+    let is_number = item.get("mode").is_some_and(|mode| mode.node.is_plain);
+    let parse = |text: &str| if is_number { parse_mode(text) } else { parse_octal(text) };
+    read_settings(item, |key| item.text_of(key), parse)
 }
 
 /// Reads the options in `PATH:FLAG,KEY=VALUE,..`. A later one wins.
@@ -162,13 +189,18 @@ pub(crate) fn of_tmpfs(item: &Item<'_>) -> MountSettings {
     let value_of = |key: &str| {
         options.rsplit(',').find_map(|option| option.trim().strip_prefix(key)?.strip_prefix('='))
     };
+    for name in options.split(',').filter_map(|option| option.trim().split('=').next()) {
+        if !name.is_empty() && !TMPFS_OPTIONS.split(' ').any(|known| known == name) {
+            item.refuse(format!("the option {name:?} of a tmpfs cannot be honoured; remove it"));
+        }
+    }
     let is_on = |on: &str, off: &str| {
         options.rsplit(',').map(str::trim).find(|option| [on, off].contains(option)) == Some(on)
     };
     MountSettings {
         executes: is_on("exec", "noexec"),
         read_only: is_on("ro", "rw"),
-        ..read_settings(item, value_of, |text| u32::from_str_radix(text, 8).ok())
+        ..read_settings(item, value_of, parse_octal)
     }
 }
 
@@ -185,6 +217,7 @@ mod tests {
         let modes = ["0440", "0o400", "288", "755", "1777", "0999"].map(parse_mode);
         assert_eq!(modes[..5], [0o440, 0o400, 0o440, 0o755, 0o1777].map(Some));
         assert_eq!(modes[5], None);
+        assert_eq!(parse_mode("1023"), Some(0o1777));
     }
 
     proptest! {

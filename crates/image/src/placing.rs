@@ -94,13 +94,20 @@ impl PlacedMount {
         let mut all = Vec::from_iter(placed.into_iter().map(|(_written, placed)| placed));
         all.sort_by(|one, other| one.target.cmp(&other.target));
         // Many files name both /run and /var/run.
-        all.dedup_by(|one, other| one.target == other.target && one.mount == other.mount);
+        let settings_of = |placed: &Self| service.protection.mounts.get(&placed.path);
+        all.dedup_by(|one, other| {
+            one.target == other.target
+                && one.mount == other.mount
+                && settings_of(one) == settings_of(other)
+        });
         let collide = |pair: &&[Self]| {
             pair[0].target == pair[1].target
                 || pair[0].is_file && pair[1].target.starts_with(&pair[0].target)
         };
         match all.windows(2).find(collide) {
-            Some(pair) => Err(format!("two mounts lead to \"/{}\"", pair[0].target.display())),
+            Some(pair) => {
+                Err(format!("two mounts lead to \"/{}\"; remove one", pair[0].target.display()))
+            }
             None => Ok(all),
         }
     }

@@ -712,7 +712,7 @@ table! {
     /// without `exec`, or in the folders below `/quorate` of a service with `read_only`.
     ///
     /// **The other keys that protect a service** (`protection.rs`). They hold, except that a dump
-    /// script has Docker's capabilities and no limits of its own. With `mem_limit`,
+    /// script has Docker's capabilities, and only the limits of its mounts. With `mem_limit`,
     /// `JAVA_TOOL_OPTIONS` ends with `-XX:MaxRAM`. Before, a bundle lacked all of those keys.
     has_container: Images(6),
 

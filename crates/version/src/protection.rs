@@ -151,8 +151,8 @@ impl Protection {
             ));
         }
         let fits = |(target, settings): (&String, &MountSettings)| match mounts.get(target) {
+            Some(Mount::Temporary) => settings.bytes != Some(0) && settings.mode <= Some(0o3777),
             _ if settings.mode > Some(0o1777) => false,
-            Some(Mount::Temporary) => settings.bytes != Some(0),
             Some(Mount::Files(_)) => {
                 settings.bytes.is_none() && !settings.executes && !settings.read_only
             }

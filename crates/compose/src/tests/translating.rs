@@ -288,6 +288,8 @@ fn each_key_that_protects_enters_the_bundle_from_edition_6_on() {
         ("mem_limit: 1.5k", r#"{"memory_bytes":1536}"#),
         ("deploy: {resources: {limits: {memory: 1K, pids: 9}}}", r#"9,"memory_bytes":1024}"#),
         ("shm_size: 2kb", r#"{"shared_bytes":2048}"#),
+        ("volumes: [{type: tmpfs, target: /dev/shm, tmpfs: {size: 9}}]", r#"{"shared_bytes":9}"#),
+        ("security_opt: ['no-new-privileges:1']", r#"{"no_new_privileges":true}"#),
     ] {
         let bundle = read(&format!("tmpfs: /run, {keys}")).unwrap().bundle;
         let text = String::from_utf8(bundle.in_edition(6).text()).unwrap();
@@ -298,7 +300,27 @@ fn each_key_that_protects_enters_the_bundle_from_edition_6_on() {
     let text = String::from_utf8(sized.text()).unwrap();
     assert!(text.contains(r#"{"/run":{"user":7,"mode":504,"bytes":1024}}"#), "{text}");
     assert_eq!(sized.in_edition(5).hash(), plain.hash());
+    for (keys, expected) in [
+        ("tmpfs: [/run, '/dev/shm:size=1k,mode=1777']", r#"{"shared_bytes":1024}"#),
+        ("tmpfs: '/run:mode=2775,exec,nosuid'", r#"{"mode":1533,"executes":true}"#),
+        ("volumes: [{type: tmpfs, target: /run, tmpfs: {mode: 1023}}]", r#"{"mode":1023}"#),
+        ("volumes: [{type: tmpfs, target: /run, tmpfs: {mode: '500'}}]", r#"{"mode":320}"#),
+    ] {
+        let bundle = read(keys).unwrap().bundle;
+        let text = String::from_utf8(bundle.text()).unwrap();
+        assert!(text.contains(expected), "{keys}: {text}");
+        assert_eq!(bundle.in_edition(5).hash(), plain.hash(), "{keys}");
+    }
     assert!(!desktop.notes().contains("no effect"));
+    let unset = read("tmpfs: /run, mem_limit: '', pids_limit: '', shm_size: ''");
+    assert_eq!(unset.unwrap().bundle.hash(), plain.hash());
+    for (network, reason) in [
+        ("internl: true", "internal"),
+        ("driver_opts: {com.docker.network.bridge.enable_icc: 'false'}", "separate ones"),
+    ] {
+        let text = format!("services: {{web: {{SHOP}}}}\nnetworks: {{default: {{{network}}}}}");
+        assert!(desktop.read(&text).unwrap_err().contains(reason), "{network}");
+    }
 
     for keys in ["cap_add: [CHOWN]", "networks: [default]", "security_opt: [seccomp=unconfined]"] {
         assert_eq!(read(&format!("tmpfs: /run, {keys}")).unwrap().bundle.hash(), plain.hash());
@@ -309,6 +331,8 @@ fn each_key_that_protects_enters_the_bundle_from_edition_6_on() {
         ("security_opt: ['apparmor:strict']", "no profile"),
         ("mem_limit: plenty", "expected a size"),
         ("tmpfs: '/run:size=50%'", "expected a size"),
+        ("tmpfs: '/run:nr_inodes=9'", "cannot be honoured"),
+        ("tmpfs: '/dev/shm:ro'", "takes only a size"),
     ] {
         assert!(read(keys).unwrap_err().contains(reason), "{keys}");
     }

@@ -210,6 +210,7 @@ impl Part {
             image.add_missing_account();
             // A script needs temporary files, and is part of the version.
             image.folders.is_read_only = false;
+            image.folders.shared_bytes = None;
             if let Some(service) = &mut image.service {
                 let Protection { networks, mounts, .. } = std::mem::take(&mut service.protection);
                 service.protection = Protection { networks, mounts, ..Protection::default() };
