@@ -57,7 +57,7 @@ const TOPICS: [(Option<&str>, &str); 9] = [
 ];
 
 /// The options that `-h` shows, for the commands whose complete help does not fit a screen.
-const USUAL: [(&str, &str); 13] = [
+const USUAL: [(&str, &str); 14] = [
     ("dev", "image run files env-file dir port checkpoint-entries"),
     ("determinism", "image run files env-file replay record"),
     ("init", "name dir member image run files env-file checkpoint-entries"),
@@ -70,15 +70,23 @@ const USUAL: [(&str, &str); 13] = [
     ("audit", "policy cacert config since"),
     ("bench", "target connections duration method path body content-type verify policy"),
     ("run", "seed replicas engine plan save-plan trace minimise"),
+    ("run", "image volume env-file"),
     ("session", "replica listen keys make-keys door run files database"),
 ];
+
+/// Two commands have one name, so the first option tells them apart.
+fn usual_options(command: &clap::Command) -> Option<&'static str> {
+    let has = |name| command.get_arguments().any(|option| option.get_long() == name);
+    let fits = |(name, usual): &(&str, &'static str)| {
+        *name == command.get_name() && has(usual.split(' ').next())
+    };
+    USUAL.into_iter().find(fits).map(|(_name, usual)| usual)
+}
 
 /// Leaves the other options out of `-h`, with the examples that use them and all further text.
 fn with_short_help(command: clap::Command) -> clap::Command {
     let command = command.mut_subcommands(with_short_help);
-    // Two commands are named `run`, and only the long one has examples.
-    let listed = USUAL.iter().find(|(name, _)| *name == command.get_name());
-    let Some((_, usual)) = listed.filter(|_| command.get_after_help().is_some()) else {
+    let Some(usual) = usual_options(&command) else {
         return command;
     };
     let is_usual = |name: &str| usual.split(' ').any(|usual| usual == name);
@@ -87,7 +95,8 @@ fn with_short_help(command: clap::Command) -> clap::Command {
     let examples = text.split("\n\n").next().unwrap_or_default().split("\n  quorate ").skip(1);
     let mut short = "Examples:".to_owned();
     for example in examples {
-        if example.split(' ').filter_map(|word| word.strip_prefix("--")).all(is_usual) {
+        let words = example.split(' ').take_while(|word| *word != "--");
+        if words.filter_map(|word| word.strip_prefix("--")).all(is_usual) {
             let _ = write!(short, "\n  quorate {example}");
         }
     }
@@ -171,7 +180,7 @@ mod tests {
         while let Some(mut command) = pending.pop() {
             let (help, name) = (command.render_help().to_string(), command.get_name());
             assert!(help.lines().count() <= 50, "{help}");
-            if let Some((_, usual)) = USUAL.iter().find(|(listed, _)| *listed == name)
+            if let Some(usual) = usual_options(&command)
                 && command.get_after_long_help().is_some()
             {
                 shortened += 1;

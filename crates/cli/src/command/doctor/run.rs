@@ -14,6 +14,7 @@ use quorate_sandbox::NoticeBoard;
 use std::time::Duration;
 
 #[derive(clap::Args)]
+#[command(after_help = "Examples:\n  quorate doctor run --image shop.tar -- id")]
 // The program's options name this one.
 #[command(arg(clap::Arg::new("service").long("service").hide(true)))]
 pub(crate) struct Run {
