@@ -21,7 +21,7 @@ use std::{
 mod tests;
 
 /// For how many events a thread may be passed over.
-const PATIENCE: u64 = 20_000;
+const STARVATION: u64 = 20_000;
 
 /// Names a thread equally at all members.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -140,7 +140,7 @@ pub struct Schedule {
     threads: BTreeMap<ThreadName, State>,
     /// The runnable threads, twice.
     by_rank: BTreeMap<Rank, Reason>,
-    by_patience: BTreeMap<(Moment, ThreadName), Reason>,
+    by_moment: BTreeMap<(Moment, ThreadName), Reason>,
     /// The waiting ones. Each waiter of a futex has its bits.
     by_key: BTreeMap<(Key, Moment, ThreadName), u32>,
     by_deadline: BTreeSet<(Duration, ThreadName)>,
@@ -189,8 +189,8 @@ impl Schedule {
     /// Returns the thread that should run next, or `None` if all rest.
     #[must_use]
     pub fn best(&self, now: Moment) -> Option<(Rank, Reason)> {
-        let (&(since, thread), reason) = self.by_patience.first_key_value()?;
-        if now.0.saturating_sub(since.0) >= PATIENCE {
+        let (&(since, thread), reason) = self.by_moment.first_key_value()?;
+        if now.0.saturating_sub(since.0) >= STARVATION {
             return Some((Rank { claim: Claim::Starved(since), thread }, *reason));
         }
         self.by_rank.first_key_value().map(|(rank, reason)| (*rank, *reason))
@@ -231,7 +231,7 @@ impl Schedule {
         match self.threads.remove(&thread) {
             Some(State::Runnable { since, claim, .. }) => {
                 self.by_rank.remove(&Rank { claim, thread });
-                self.by_patience.remove(&(since, thread));
+                self.by_moment.remove(&(since, thread));
             }
             Some(State::Waiting { since, wait, deadline }) => {
                 if let Wait::Futex(key, _bits) = wait {
@@ -247,7 +247,7 @@ impl Schedule {
         match state {
             Some(State::Runnable { since, claim, reason }) => {
                 self.by_rank.insert(Rank { claim, thread }, reason);
-                self.by_patience.insert((since, thread), reason);
+                self.by_moment.insert((since, thread), reason);
             }
             Some(State::Waiting { since, wait, deadline }) => {
                 if let Wait::Futex(key, bits) = wait {

@@ -105,9 +105,9 @@ fn two_threads_that_wake_each_other_starve_nobody() {
         while let Some((thread, _reason)) = instance.begin_turn().filter(|it| it.0 != name(9)) {
             assert_eq!(instance.on(thread, wakes(WORD, 1)), 1);
             instance.on(thread, FUTEX);
-            assert!(instance.now.0 < PATIENCE + 9, "{passed_over:?}");
+            assert!(instance.now.0 < STARVATION + 9, "{passed_over:?}");
         }
-        assert!(instance.now.0 > PATIENCE, "{passed_over:?}");
+        assert!(instance.now.0 > STARVATION, "{passed_over:?}");
     }
 }
 
